@@ -126,7 +126,7 @@ class HistoryEngine(Protocol):
     ) -> UndoDialect: ...
 
     def undo_schema(self, old: Any, new: Any, live: Any, source: Server, facts: Facts) -> Additions:
-        """Return the statements that create what was dropped. `source` has the old state. Raises Refused."""
+        """Return the statements that create what was dropped. `source` has the old state."""
 
     def transactions_between(self, old: Server, new: Server) -> Transactions:
         """Count the transactions that the temporary clone `new` has, and `old` lacks."""

@@ -1,11 +1,11 @@
 """Opens the two states that `diff` and `undo` compare: those of a span of time, or around chosen transactions."""
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from typing import NamedTuple
 
 from clients.reporting import notice
-from cluster.errors import CommandFailed
+from cluster.errors import CommandFailed, FailedWithLines
 from operations.comparison.text import printable
 from operations.history.engine import Server, Transactions
 from operations.history.past import Past
@@ -38,22 +38,30 @@ def chosen_by_ids(past: Past, cluster: str, ids: Sequence[TransactionId]) -> Cho
 
 @contextmanager
 def opened_sides(
-    past: Past, chosen: Chosen, tables: Sequence[str], *, merge: bool, ignored: Collection[str] = ()
+    past: Past,
+    chosen: Chosen,
+    tables: Sequence[str],
+    *,
+    merge: bool,
+    ignored: Collection[str] = (),
+    on_script: Callable[[UndoScript], None] = lambda _: None,
 ) -> Iterator[list[Server]]:
     """Yield two temporary clones that differ by the chosen part.
 
     They are those of the last span. The earlier spans are reversed in the older clone, so that one undo covers all.
+    `on_script` gets the script of each earlier span.
     """
     *earlier, last = chosen.spans
+    options = UndoOptions(tables, merge, ignored_columns=ignored)
     with past.opened(*last) as (old, new):
         for span in reversed(earlier):
-            old = old._replace(
-                time_us=_reverse_in(old, past, span, UndoOptions(tables, merge, ignored_columns=ignored))
-            )
+            old = old._replace(time_us=_reverse_in(old, past, span, options, on_script))
         yield [old, new]
 
 
-def _reverse_in(clone: Server, past: Past, span: Span, options: UndoOptions) -> int:
+def _reverse_in(
+    clone: Server, past: Past, span: Span, options: UndoOptions, on_script: Callable[[UndoScript], None]
+) -> int:
     """Undo the span in the clone, and return the time at which it begins."""
     engine = past.engine
     with ExitStack() as stack:
@@ -65,12 +73,13 @@ def _reverse_in(clone: Server, past: Past, span: Span, options: UndoOptions) -> 
         ):
             script = stack.enter_context(closing(UndoScript(engine, old, new, live, options)))
             only, _ = select_tables(engine, sides, (old, new), options.tables)
+            on_script(script)
             try:
                 script.build(only, sides[0])
             except CommandFailed as error:
-                raise CommandFailed(
-                    f"{error}. That concerns a past state between the chosen transactions, so take one transaction"
-                    " at a time, the newest first"
+                raise FailedWithLines(
+                    f"{error}\nThat concerns a past state between the chosen transactions, so take one transaction"
+                    " at a time, the newest first."
                 ) from error
             if engine.schema_text(sides[0]) != engine.schema_text(sides[1]):
                 notice(

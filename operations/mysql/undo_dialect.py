@@ -16,7 +16,7 @@ from operations.mysql.values import codec_of, literal
 
 _MODE: Final = "ALLOW_INVALID_DATES,NO_AUTO_VALUE_ON_ZERO"
 LENIENT: Final = f"SET NAMES utf8mb4, sql_mode = '{_MODE}'"
-"""Only temporary tables and definitions are written in this mode, and both are verified."""
+"""Only temporary tables are written in this mode, and their checksums are verified."""
 STRICT: Final = f"SET NAMES utf8mb4, sql_mode = '{_MODE},STRICT_ALL_TABLES'"
 
 _ZONE_SHIFT_HOURS_MAX: Final = 3
@@ -63,9 +63,8 @@ class MysqlUndo:
         return quote_name(*table.name)
 
     def value(self, column: Column, alias: str) -> str:
-        if column.type.startswith(
-            "enum("
-        ):  # strict mode lets the error value pass only from column to column
+        # Strict mode lets the error value pass only from column to column.
+        if column.type.startswith("enum("):
             return f"{alias}.{quote_name(column.name)}"
         return codec_of(column, alias).assigned()
 
@@ -87,9 +86,6 @@ class MysqlUndo:
             [part for it in columns for part in codec_of(it, each).compared()] for each in (alias, other)
         )
         return f"({' AND '.join(f'{left} <=> {right}' for left, right in zip(one, two, strict=True))})"
-
-    def is_null(self, expression: str) -> str:
-        return f"({expression} <=> NULL)"  # IS NULL also holds for a zero date
 
     def temporary(self, table: Table, name: str) -> str:
         return quote_name(table.name.schema, name)
@@ -133,7 +129,7 @@ class MysqlUndo:
         return ["SET autocommit = 0", f"LOCK TABLES {' WRITE, '.join(locks)} WRITE"]
 
     def delimited(self, statement: str) -> str:
-        """The client would split the body of a trigger or a routine at its semicolons."""
+        """The client would split the body of a trigger at its semicolons."""
         if not statement.startswith("CREATE DEFINER"):
             return f"{statement};\n"
         end = "$$"

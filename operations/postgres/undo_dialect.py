@@ -90,9 +90,6 @@ class PostgresUndo:
         one, two = (f"ROW({', '.join(self.value(it, each) for it in columns)})" for each in (alias, other))
         return f"(record_image_eq({one}, {two}) OR {one}::text = {two}::text)"
 
-    def is_null(self, expression: str) -> str:
-        return f"(num_nulls({expression}) = 1)"  # IS NULL also holds for a composite value of NULLs
-
     def checksum(self, table: Table) -> str:
         return hash_of(table, table.names)
 

@@ -2,6 +2,7 @@
 
 Copies from before and after the mistake stand for the clones. At the end, one of them repeats the migration and the
 clients' commits, and must then equal the live database: the earlier copy, or the later one if the undo has refused.
+After an undo, the dump of the live database must also load.
 
 Of four consecutive seeds, the third also deletes rows, and the fourth also reuses keys. Both may move names or convert
 values in their migration.
@@ -9,6 +10,7 @@ values in their migration.
 
 import random
 import re
+import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
@@ -17,6 +19,7 @@ from urllib.parse import urlsplit
 
 import psycopg
 import pymysql
+from psycopg.conninfo import make_conninfo
 
 from cluster.engine import EngineName, Login
 from cluster.errors import CommandFailed
@@ -25,7 +28,7 @@ from operations.history.past import history_engine
 from operations.history.undo.facts import UndoOptions
 from operations.history.undo.run import OutcomeUnknown, UndoRun
 from operations.history.undo.script import UndoScript
-from runtime.programs import POSTGRES
+from runtime.programs import MYSQL, POSTGRES
 from tests.exact import mysql_judge, mysql_seeds, postgres_judge
 from tests.exact.mysql_generator import DATABASE, SESSION, Database, quoted
 from tests.exact.mysql_servers import plain_mysql, run
@@ -69,7 +72,15 @@ def check_seed(subject, seed):
         control = new if refusal else old
         subject.run(control, [*migration, *commits])
         subject.compare(control, live, notices)
+        if not refusal:
+            subject.load_dump(live, new)
     return refusal
+
+
+def _output(*words, input=b""):
+    done = subprocess.run(words, input=input, capture_output=True)
+    assert done.returncode == 0, done.stderr.decode(errors="replace")
+    return done.stdout
 
 
 def _writes(subject, rng, rare):
@@ -110,6 +121,7 @@ class _Postgres:
     """Three databases of one server."""
 
     MISSING = (psycopg.errors.UndefinedTable, psycopg.errors.DeadlockDetected)
+    _WITHOUT_COLUMN_UNDO = ("keyless", "partitioned", "inherited")
 
     def __init__(self, url):
         self._url, self._address = url, urlsplit(url).netloc.partition("@")[2]
@@ -140,13 +152,14 @@ class _Postgres:
     def _history(self, rng):
         tables = self._workload.tables
         table, other = rng.sample([each for each in tables if each.shape != "keyless"], 2)
-        columns = ", ".join(f"DROP {name(each)} CASCADE" for each in rng.sample(sorted(table.columns), 3))
+        narrowed = rng.choice([table for table in tables if table.shape not in self._WITHOUT_COLUMN_UNDO])
+        columns = ", ".join(f"DROP {name(each)} CASCADE" for each in rng.sample(sorted(narrowed.columns), 3))
         mistakes = {
             "rows": self._workload.mistake(),
             "update": [f"UPDATE {each.sql} {_WRONG}" for each in tables],
             "columns": [
-                f"UPDATE {table.sql} SET level = n",
-                f"ALTER TABLE {table.sql} {columns}, DROP level",
+                f"UPDATE {narrowed.sql} SET level = n",
+                f"ALTER TABLE {narrowed.sql} {columns}, DROP level",
             ],
             "table": [f"DELETE FROM {other.sql} WHERE n % 2 = 0", f"DROP TABLE {table.sql} CASCADE"],
             "schema": ['DROP SCHEMA "other schema" CASCADE'],
@@ -212,6 +225,24 @@ class _Postgres:
         expected, found = map(self._observe, (control, live))
         wrong = postgres_judge.unnamed(postgres_judge.differences(expected, found), notices)
         assert not wrong, wrong
+
+    def load_dump(self, live, spare):
+        """The generated functions need the search path that a dump clears."""
+        programs, name = POSTGRES.installed / "bin", spare.login.database
+        with psycopg.connect(self._url, autocommit=True) as admin:
+            admin.execute(f"DROP DATABASE {name} WITH (FORCE)")
+            encoding = f"ENCODING '{self._workload.encoding}'"
+            admin.execute(f"CREATE DATABASE {name} TEMPLATE template0 {encoding} STRATEGY file_copy")
+        dump = _output(programs / "pg_dump", make_conninfo(self._url, dbname=live.login.database))
+        script = dump.replace(b"set_config('search_path', '',", b"set_config('search_path', 'public',")
+        _output(
+            programs / "psql",
+            "-Xq1",
+            "-v",
+            "ON_ERROR_STOP=1",
+            make_conninfo(self._url, dbname=name),
+            input=script,
+        )
 
     def _observe(self, server):
         """Leave out the order of columns, and what differs by design: the ignored column, and the IDs of the audit."""
@@ -318,6 +349,22 @@ class _Mysql:
     def compare(self, control, live, notices):
         expected, found = map(self._observe, (control, live))
         mysql_judge.assert_same(expected, found, "undo")
+
+    def load_dump(self, live, spare):
+        """mysqldump cannot print the generated triggers that end with a comment or a semicolon."""
+        source, target = (
+            ("--no-defaults", "-h127.0.0.1", f"-P{self._plain[server].port}", "-uroot")
+            for server in (live, spare)
+        )
+        options = (
+            "--skip-triggers",
+            "--routines",
+            "--hex-blob",
+            "--set-gtid-purged=OFF",
+            "--add-drop-database",
+        )
+        dump = _output(MYSQL.installed / "bin/mysqldump", *source, *options, "--databases", DATABASE)
+        _output(MYSQL.installed / "bin/mysql", *target, input=dump)
 
     def _observe(self, server):
         with self._plain[server].root() as session:

@@ -10,14 +10,13 @@ import re
 import shlex
 import subprocess
 from collections import Counter
-from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, closing, contextmanager
+from collections.abc import Sequence
+from contextlib import ExitStack, closing
 from datetime import UTC, datetime
 from typing import Any, Final, NamedTuple, Protocol
 
 from cluster.engine import EngineName
 from sixfold.testing.drivers import DRIVERS, rows
-from tests.harness.plain_servers import plain_server
 
 CLIENTS: Final = 8
 _ROUNDS: Final = 5
@@ -29,7 +28,6 @@ _GROUPS: Final = {"customers": "shop", "orders": "shop", "coupons": "promotions"
 """Foreign keys connect the tables of a group, so a statement that locks a whole table needs the group for itself."""
 
 _SCHEMA: Final = (
-    "DROP TABLE IF EXISTS redemptions, coupons, orders, customers, visits, events, added_0, added_1",
     "CREATE TABLE customers (id int PRIMARY KEY, email varchar(40) DEFAULT 'none', plan varchar(20) NOT NULL,"
     " logins int NOT NULL DEFAULT 0)",
     "CREATE INDEX by_email ON customers (email)",
@@ -181,7 +179,7 @@ class Ending(NamedTuple):
 
 
 class Subject(Protocol):
-    """A database with a history: a cluster, or a plain server."""
+    """A database with a history."""
 
     name: EngineName
     url: str
@@ -213,15 +211,6 @@ def begin(engine: EngineName, session: Any, work: Work, prepared_as: str = "") -
         return f"COMMIT PREPARED {name}"
     execute(session, f"XA START {name}", *work.statements, f"XA END {name}", f"XA PREPARE {name}")
     return f"XA COMMIT {name}"
-
-
-@contextmanager
-def plain_session(engine: EngineName) -> Iterator[Any]:
-    """Yield a session on a new plain server, for `check_undo`."""
-    with plain_server(engine) as url, closing(DRIVERS[engine].connect(url)) as session:
-        if engine is EngineName.MYSQL:
-            execute(session, "CREATE DATABASE main", "USE main")
-        yield session
 
 
 def succeed(subject: Subject, *words: str) -> str:
@@ -260,7 +249,6 @@ def check_undo(subject: Subject, plain: Any, seed: int) -> bool:
             assert dump(engine, sessions[0]) != expected
             succeed(subject, "undo", *ids, "--merge", "--apply")
         assert dump(engine, sessions[0]) == expected
-        execute(sessions[0], _SCHEMA[0])
     return any(each["transactions"]["committed"] > 1 for each in found)
 
 
@@ -283,14 +271,16 @@ SELECT concat_ws(' ', attname, format_type(atttypid, atttypmod), attnotnull, pg_
 FROM pg_attribute LEFT JOIN pg_attrdef ON (adrelid, adnum) = (attrelid, attnum)
 WHERE attrelid = '{0}'::regclass AND attnum > 0 AND NOT attisdropped
 UNION ALL SELECT conname || ' ' || pg_get_constraintdef(oid) FROM pg_constraint WHERE conrelid = '{0}'::regclass
-UNION ALL SELECT pg_get_indexdef(indexrelid) FROM pg_index WHERE indrelid = '{0}'::regclass
+UNION ALL SELECT replace(pg_get_indexdef(indexrelid), ' ON ' || current_schema || '.', ' ON ') FROM pg_index WHERE indrelid = '{0}'::regclass
 """
 
 
 def dump(engine: EngineName, session: Any) -> dict[str, tuple[list[str], Counter]]:
     """Return each table's definition and rows, without the order of columns, which a restored one may change."""
     is_postgres, found = engine is EngineName.POSTGRES, {}
-    listing = "SELECT tablename FROM pg_tables WHERE schemaname = 'public'" if is_postgres else "SHOW TABLES"
+    listing = (
+        "SELECT tablename FROM pg_tables WHERE schemaname = current_schema" if is_postgres else "SHOW TABLES"
+    )
     for (table,) in rows(session, listing):
         if is_postgres:
             lines = [each for (each,) in rows(session, _POSTGRES_SCHEMA.format(table))]

@@ -97,12 +97,18 @@ class PlainPast(Past):
         self._clones: dict[tuple[Commit, Cut | None], Server] = {}
         """They keep running until a command may have written to one, because starts take most of the time."""
 
-    def forget(self) -> None:
-        """Delete the history, and shorten the recovery of later clones."""
+    def reset(self) -> None:
+        """Delete the tables and the history, and shorten the recovery of later clones."""
         self._stop_clones()
         self.commits.clear()
         self._copies.close()
-        execute(self.session, "CHECKPOINT" if self.name is EngineName.POSTGRES else "FLUSH BINARY LOGS")
+        self.cuts_logs = True
+        if self.name is EngineName.POSTGRES:
+            execute(self.session, "DROP SCHEMA public CASCADE; CREATE SCHEMA public", "CHECKPOINT")
+        else:
+            execute(
+                self.session, "DROP DATABASE main", "CREATE DATABASE main", "USE main", "FLUSH BINARY LOGS"
+            )
 
     def _stop_clones(self) -> None:
         self._clones.clear()
@@ -159,16 +165,16 @@ class PlainPast(Past):
             execute(self.session, "SET GLOBAL rpl_semi_sync_source_enabled = OFF")
 
     def run(self, *words: str) -> subprocess.CompletedProcess[str]:
-        """Run `sixfold when`, `diff` or `undo` in this process."""
+        """Run `sixfold when`, `diff`, `undo` or `restore-table` in this process."""
         app, notices = typer.Typer(), _Notices()
-        for each in (commands.when, commands.diff, commands.undo):
+        for each in (commands.when, commands.diff, commands.undo, commands.restore_table):
             app.command()(with_option_groups(each))
         with (
             patch.object(commands, "open_past", lambda *_: nullcontext(self)),
             patch.object(reporting, "_listener", notices),
         ):
             result = CliRunner().invoke(app, words)
-        if words[0] == "undo" or words.count("--transaction") > 1:
+        if words[0] in ("undo", "restore-table") or words.count("--transaction") > 1:
             self._stop_clones()
         if not isinstance(result.exception, CommandFailed | SystemExit | None):
             raise result.exception

@@ -14,8 +14,9 @@ from cluster.errors import CommandFailed
 from operations.comparison.compare import compare
 from operations.history.engine import Server
 from operations.history.past import history_engine
+from operations.history.undo.conflicts import Outcome
 from operations.history.undo.facts import UndoOptions
-from operations.history.undo.run import Outcome, UndoRun
+from operations.history.undo.run import UndoRun
 from operations.history.undo.script import UndoScript
 from operations.mysql import connections as mysql
 from operations.postgres.connections import in_database, program_words
@@ -70,19 +71,22 @@ class Timeline:
     def _client(self) -> list:
         raise NotImplementedError
 
+    def _execute(self, server: Server, statements: str) -> None:
+        with self.engine.connect(server) as connection:
+            self.engine.execute(connection, statements)
+
     def run(self, statements: str, server: Server | None = None) -> None:
-        with self.engine.connect(server or self.live) as connection:
-            self.engine.execute(connection, f"{self._USE}; {statements}")
+        self._execute(server or self.live, f"{self._USE}; {statements}")
 
     def rows(self, query: str) -> list[tuple]:
         """Return the values as text."""
         return list(self.engine.result(self.live, f"{self._USE}; {query}", read_only=False).rows)
 
-    def script(self, *tables: str, **options) -> UndoScript:
+    def script(self, *tables: str, progress=None, **options) -> UndoScript:
         reader, only = self.engine.reader, {TableName("s", each) for each in tables} or None
         with reader(self.old) as old, reader(self.new) as new, reader(self.live) as live:
-            script = UndoScript(self.engine, old, new, live, UndoOptions(**options))
-            self._stack.enter_context(closing(script)).build(only, self.old)
+            script = UndoScript(self.engine, old, new, live, UndoOptions(tables, **options))
+            self._stack.enter_context(closing(script)).build(only, self.old, progress)
             return script
 
     def refusal(self, *tables: str, **options) -> str:
@@ -101,7 +105,7 @@ class Timeline:
     def follow(self, refusal: str) -> None:
         """Run the SQL of each obstacle."""
         for statements in re.findall(r"[Rr]un: (.*)", refusal):
-            self.run(statements)
+            self._execute(self.live, statements)
 
     def apply(self, script: UndoScript) -> Outcome:
         """The result has the script's notices too."""
@@ -138,9 +142,10 @@ class PostgresTimeline(Timeline):
 
     _USE = "SET search_path = s"
 
-    def __init__(self, url: str, stack: ExitStack) -> None:
+    def __init__(self, url: str, stack: ExitStack, bindir: str = "") -> None:
         super().__init__(EngineName.POSTGRES, stack)
-        self._admin = stack.enter_context(self.engine.connect(server := _server(self.name, url)))
+        server = _server(self.name, url)._replace(bindir=bindir)
+        self._admin = stack.enter_context(self.engine.connect(server))
         self.live, self.old, self.new = (in_database(server, each) for each in ("live", "old", "new"))
         for each in ("live", "old", "new"):
             stack.callback(self._admin.execute, f"DROP DATABASE IF EXISTS {each} WITH (FORCE)")
@@ -170,10 +175,6 @@ class MysqlTimeline(Timeline):
         self.live, self.old, self.new = self._servers = [_server(self.name, each) for each in urls]
         for each in self._servers:
             stack.callback(self._execute, each, "DROP SCHEMA IF EXISTS s")
-
-    def _execute(self, server: Server, statements: str) -> None:
-        with self.engine.connect(server) as connection:
-            self.engine.execute(connection, statements)
 
     def _record(self, setup: str, mistake: str) -> None:
         for each in self._servers:

@@ -104,8 +104,6 @@ class RandomHistory:
         self.earlier = [self._transaction(self._random.randrange(2)) for _ in range(3)]
         first = self._tables[0]
         self.bad = [*self._transaction(1, statements=6), self._insert(first, 1)]
-        self.question = f"SELECT count(*) FROM {self._qualified(first)} WHERE n = {first.numbers[-1]}"
-        """A query whose answer only the bad transaction changes."""
         self.later = [self._transaction(0) for _ in range(3)]
 
     def contents(self, session) -> dict[str, list[str]]:

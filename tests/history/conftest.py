@@ -7,6 +7,7 @@ import pytest
 
 from cluster.engine import EngineName
 from tests.harness.plain_database import PlainDatabase
+from tests.harness.plain_past import PlainPast
 from tests.harness.plain_servers import plain_server
 from tests.harness.plain_timeline import MysqlTimeline, PostgresTimeline, Timeline
 
@@ -61,3 +62,23 @@ def mysql_timeline(mysql_url: str, mysql_clone_urls: tuple[str, str]) -> Iterato
 @pytest.fixture(params=["postgres", pytest.param("mysql", marks=pytest.mark.long)])
 def timeline(request: pytest.FixtureRequest) -> Timeline:
     return request.getfixturevalue(f"{request.param}_timeline")
+
+
+@pytest.fixture(scope="session")
+def postgres_past() -> Iterator[PlainPast]:
+    with ExitStack() as stack:
+        yield PlainPast(EngineName.POSTGRES, stack)
+
+
+@pytest.fixture(scope="session")
+def mysql_past() -> Iterator[PlainPast]:
+    with ExitStack() as stack:
+        yield PlainPast(EngineName.MYSQL, stack)
+
+
+@pytest.fixture(params=["postgres", "mysql"])
+def server(request: pytest.FixtureRequest) -> Iterator[PlainPast]:
+    """A server with a history, which is empty at first."""
+    past = request.getfixturevalue(f"{request.param}_past")
+    yield past
+    past.reset()

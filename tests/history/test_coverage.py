@@ -33,6 +33,13 @@ def test_a_table_that_only_the_catalog_lists_fails_the_comparison(mysql) -> None
     mysql.run("DROP USER cleaner")
 
 
+@pytest.mark.long
+def test_a_misspelled_database_is_no_success(mysql) -> None:
+    server = mysql.server._replace(login=mysql.server.login._replace(database="S"), only_database=True)
+    with pytest.raises(CommandFailed, match="no database is named 'S'"):
+        select_tables(mysql.engine, [server] * 2, mysql.mistake(), [])
+
+
 def test_unlogged_tables_and_partitions_are_named_and_do_not_suffice(postgres) -> None:
     postgres.run(
         "CREATE UNLOGGED TABLE cache (n int); CREATE TABLE t (n int) PARTITION BY LIST (n)",

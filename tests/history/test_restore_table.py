@@ -3,6 +3,7 @@
 import pytest
 
 from cluster.engines.table_name import TableName
+from cluster.errors import CommandFailed
 
 pytestmark = pytest.mark.long
 
@@ -49,3 +50,16 @@ def test_only_names_that_are_taken_change(postgres, restore) -> None:
     assert "s.by_note is restored as" in renamed
     assert missing.startswith("not restored: the view s.notes.")
     assert postgres.rows("SELECT id FROM late") == [(3,)]
+
+
+def test_a_failed_restore_leaves_no_table(timeline) -> None:
+    timeline.begin(
+        "CREATE TABLE p (id int PRIMARY KEY); INSERT INTO p VALUES (1);"
+        " CREATE TABLE c (p int, CONSTRAINT buyer FOREIGN KEY (p) REFERENCES p (id)); INSERT INTO c VALUES (1)",
+        "DROP TABLE c; DELETE FROM p",
+    )
+    with timeline.engine.reader(timeline.old) as reader:
+        table = reader.tables()[TableName("s", "c")]
+    with pytest.raises(CommandFailed, match="buyer"):
+        timeline.engine.restore_table(timeline.old, timeline.live, table, table.name, print)
+    assert timeline.definitions() == timeline.definitions(timeline.new)

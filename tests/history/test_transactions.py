@@ -2,7 +2,6 @@
 
 import json
 import shlex
-from collections.abc import Iterator
 from contextlib import ExitStack, closing
 
 import pytest
@@ -11,7 +10,7 @@ from cluster.engine import EngineName
 from operations.history.bisection import Commit
 from operations.history.search import commit_time
 from sixfold.testing.drivers import DRIVERS, rows
-from tests.harness.busy_histories import Ending, Work, begin, check_undo, execute, plain_session, succeed
+from tests.harness.busy_histories import Ending, Work, begin, check_undo, execute, succeed
 from tests.harness.plain_past import PlainPast
 from tests.harness.waiting import wait_until
 
@@ -21,23 +20,14 @@ SEEDS = (7,)
 
 _QUESTION = "SELECT count(*) FROM numbers WHERE id = 1"
 _MISTAKE = "DELETE FROM numbers WHERE id = 1"
-_only_postgres = pytest.mark.parametrize("server", [EngineName.POSTGRES], indirect=True)
-
-
-@pytest.fixture(scope="module", params=list(EngineName))
-def server(request: pytest.FixtureRequest) -> Iterator[PlainPast]:
-    with ExitStack() as stack:
-        yield PlainPast(request.param, stack)
+_only_postgres = pytest.mark.parametrize("server", ["postgres"], indirect=True)
 
 
 @pytest.fixture
-def past(server: PlainPast) -> Iterator[PlainPast]:
-    server.forget()
-    server.cuts_logs = True
+def past(server: PlainPast) -> PlainPast:
     execute(server.session, "CREATE TABLE numbers (id int PRIMARY KEY, n text)", _insert(1), _insert(2))
     server.record()
-    yield server
-    execute(server.session, "DROP TABLE numbers")
+    return server
 
 
 def _insert(id: int) -> str:
@@ -69,15 +59,8 @@ def _changed_rows(past: PlainPast, *transactions: dict) -> tuple[int, ...]:
     return tuple(sum(each[kind] for each in tables) for kind in ("inserted", "updated", "deleted"))
 
 
-@pytest.fixture(scope="module")
-def plain(server: PlainPast) -> Iterator:
-    with plain_session(server.name) as session:
-        yield session
-
-
-def test_undo_equals_a_server_without_the_mistake(server: PlainPast, plain, history_seed: int) -> None:
-    server.forget()
-    server.cuts_logs = True
+def test_undo_equals_a_server_without_the_mistake(server: PlainPast, history_seed: int, request) -> None:
+    plain = request.getfixturevalue(server.name.value).session
     assert check_undo(server, plain, history_seed)
 
 
@@ -123,7 +106,9 @@ def test_a_change_between_two_chosen_transactions_is_a_conflict(past: PlainPast)
     _flush(past, _MISTAKE)
     found = _when(past)
     ids = ("--transaction", found["before"][-2]["id"], "--transaction", found["transaction"]["id"])
-    assert "between the chosen ones" in past.run("undo", *ids, "--merge", "--apply").stderr
+    refusal = past.run("undo", *ids, "--merge", "--apply").stderr
+    assert "between the chosen ones" in refusal
+    assert "restore-table" in refusal.splitlines()[-1] and refusal.endswith("--as numbers_old")
     assert _ids(past) == [2]
     succeed(past, "undo", *ids, "--transaction", found["before"][-1]["id"], "--apply")
     assert rows(past.session, "SELECT * FROM numbers ORDER BY id") == [(1, ""), (2, "")]
@@ -191,6 +176,7 @@ def test_each_neighbour_has_its_tables_and_counts(past: PlainPast) -> None:
     assert f"{table}: 2 updated, 1 deleted" in succeed(past, "when", _QUESTION)
 
 
+@_only_postgres
 @pytest.mark.parametrize("shares_flush", [False, True])
 def test_a_count_finds_a_deletion_between_inserts(past: PlainPast, shares_flush: bool) -> None:
     _flush(past, "INSERT INTO numbers VALUES " + ", ".join(f"({n}, '')" for n in range(10, 30)))

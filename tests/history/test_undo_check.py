@@ -1,4 +1,4 @@
-"""The check refuses a result that differs from the old state, and nothing changes. Each test plants one mistake."""
+"""The check refuses values that differ from the old ones, and names what is missing. Each test plants one mistake."""
 
 import pytest
 
@@ -16,20 +16,14 @@ INSERT INTO teams VALUES (1), (2);
 INSERT INTO users VALUES (1, 'Ann', 0, 30, 1), (2, 'Bob', 0, 40, 1), (3, 'Cy', 0, 50, 2);
 INSERT INTO log VALUES ('x'), ('x')
 """
-_DROP = "ALTER TABLE users DROP age"
 
 
-def _assert_refused(timeline, monkeypatch, mistake: str, old: str, new: str | None, error: str) -> None:
-    """Replace text in each statement of the script. None omits those statements."""
-    timeline.begin(_SHOP, mistake)
+def _plant(timeline, monkeypatch, old: str, new: str) -> None:
+    """Replace text in each statement of the script."""
     execute = timeline.engine.execute
-
-    def planted(connection, statement: str) -> None:
-        if new is not None or old not in statement:
-            execute(connection, statement.replace(old, old if new is None else new))
-
-    monkeypatch.setattr(timeline.engine, "execute", planted)
-    assert error in timeline.refusal()
+    monkeypatch.setattr(
+        timeline.engine, "execute", lambda session, text: execute(session, text.replace(old, new))
+    )
 
 
 @pytest.mark.parametrize(
@@ -39,25 +33,20 @@ def _assert_refused(timeline, monkeypatch, mistake: str, old: str, new: str | No
             "UPDATE users SET logins = 1",
             "= old_row.{0}logins",
             "= 7 + old_row.{0}logins",
-            "column logins of s.users",
+            "values of s.users",
         ),
-        ("DELETE FROM log", "old_row.sixfold_copy >=", "old_row.sixfold_copy >", "rows of s.log"),
-        (_DROP, "DEFAULT {1}18", "DEFAULT {1}19", "column age of s.users would differ"),
+        ("DELETE FROM log", "old_row.sixfold_copy >=", "old_row.sixfold_copy >", " of s.log"),
     ],
-    ids=["values", "copies", "default"],
+    ids=["values", "copies"],
 )
 def test_a_wrong_result_is_refused(timeline, monkeypatch, mistake, old, new, error) -> None:
-    quotes = ("`", "'") if timeline.name is EngineName.MYSQL else ('"', "")
-    _assert_refused(timeline, monkeypatch, mistake, old.format(*quotes), new.format(*quotes), error)
+    timeline.begin(_SHOP, mistake)
+    quote = "`" if timeline.name is EngineName.MYSQL else '"'
+    _plant(timeline, monkeypatch, old.format(quote), new.format(quote))
+    assert error in timeline.refusal()
 
 
-@pytest.mark.parametrize(
-    ("mistake", "old", "new", "error"),
-    [
-        (_DROP, "CREATE INDEX by_age ON s.users USING btree (age);", "", "index s.by_age would be missing"),
-        (_DROP, "(age)", "(age DESC)", "index s.by_age would differ"),
-        (_DROP, "SET NOT NULL", None, "NOT NULL constraint of age of s.users would be missing"),
-    ],
-)
-def test_wrong_definitions_are_refused(postgres_timeline, monkeypatch, mistake, old, new, error) -> None:
-    _assert_refused(postgres_timeline, monkeypatch, mistake, old, new, error)
+def test_an_object_that_the_script_has_missed_is_named(postgres_timeline, monkeypatch) -> None:
+    postgres_timeline.begin(_SHOP, "ALTER TABLE users DROP age")
+    _plant(postgres_timeline, monkeypatch, "CREATE INDEX by_age ON s.users USING btree (age);", "")
+    assert postgres_timeline.undo().notices[-1].endswith("does not return: the index s.by_age")

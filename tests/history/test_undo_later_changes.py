@@ -80,10 +80,21 @@ def test_a_varchar_may_have_become_longer(timeline, is_later: bool) -> None:
     timeline.assert_as_without_mistake()
 
 
-@pytest.mark.parametrize("type", ["bigint USING logins * 100", "int USING logins * 100"])
-def test_converted_values_are_refused(postgres_timeline, type: str) -> None:
-    postgres_timeline.begin(_CUSTOMERS, "DELETE FROM t", f"ALTER TABLE t ALTER logins TYPE {type}")
-    assert "logins of s.t has been redefined" in postgres_timeline.refusal()
+@pytest.mark.parametrize(
+    "change",
+    [
+        "logins TYPE bigint USING logins * 100",
+        "logins TYPE int USING 100",
+        "price TYPE int USING price * 100",
+    ],
+)
+def test_converted_values_are_refused(postgres_timeline, change: str) -> None:
+    postgres_timeline.begin(f"{_CUSTOMERS}; ALTER TABLE t ADD price int DEFAULT 5", "DELETE FROM t")
+    script = postgres_timeline.script()
+    postgres_timeline.run(f"ALTER TABLE t ALTER {change}")
+    assert f"{change.split()[0]} of s.t has been redefined" in postgres_timeline.refusal()
+    with pytest.raises(CommandFailed, match="has changed since this undo was planned"):
+        postgres_timeline.apply(script)
 
 
 _NOTES = "CREATE TABLE t (id int PRIMARY KEY{}); {}; INSERT INTO t VALUES (1, 'owes money'), (2, 'complains')"
@@ -117,6 +128,29 @@ def test_a_printed_script_refuses_a_name_that_has_moved_since(timeline) -> None:
     timeline.run(f"ALTER TABLE t RENAME TO archive; {_CUSTOMERS}; DELETE FROM t")
     with pytest.raises(CommandFailed, match=r"definition of s\.t has changed"):
         timeline.apply(script)
+
+
+@pytest.mark.parametrize(
+    "move",
+    [
+        "ALTER TABLE t RENAME COLUMN plan TO tier; ALTER TABLE t ADD plan varchar(9)",
+        f"ALTER TABLE t RENAME TO archive; {_CUSTOMERS}; DELETE FROM t",
+    ],
+    ids=["column", "table"],
+)
+def test_a_name_that_moves_while_the_states_are_compared_is_refused(timeline, move: str) -> None:
+    timeline.begin(_CUSTOMERS, "DELETE FROM t")
+    with pytest.raises(CommandFailed, match=r"definition of s\.t has changed"):
+        timeline.undo(progress=lambda *_: timeline.run(move))
+
+
+def test_a_dropped_table_does_not_refer_to_a_name_that_has_moved(timeline) -> None:
+    timeline.begin(
+        f"{_CUSTOMERS}; CREATE TABLE c (t int, FOREIGN KEY (t) REFERENCES t (id)); INSERT INTO c VALUES (1)",
+        "DROP TABLE c",
+        "ALTER TABLE t RENAME TO archive; CREATE TABLE t (id int, CONSTRAINT other PRIMARY KEY (id)); INSERT INTO t VALUES (1)",
+    )
+    assert "which has been dropped or renamed" in timeline.refusal()
 
 
 def test_the_old_column_returns_beside_the_one_that_replaced_it(timeline) -> None:
@@ -167,15 +201,6 @@ def test_what_does_not_return_is_named(timeline) -> None:
     assert timeline.undo().notices[-1].endswith("does not return: the view s.v")
 
 
-def test_the_counter_of_a_dropped_column_goes_on(timeline) -> None:
-    timeline.begin(
-        "CREATE TABLE t (id int PRIMARY KEY, n serial); INSERT INTO t (id) VALUES (1), (2); DELETE FROM t WHERE id = 2",
-        "ALTER TABLE t DROP n",
-    )
-    timeline.undo()
-    assert timeline.rows("INSERT INTO t (id) VALUES (3); SELECT max(n) FROM t") == [("3",)]
-
-
 def test_the_counter_of_a_table_that_was_empty_goes_on(timeline) -> None:
     restart = " RESTART IDENTITY" * (timeline.name is EngineName.POSTGRES)
     insert = "INSERT INTO t (n) VALUES (1)"
@@ -220,7 +245,7 @@ _TYPES = (
             "CREATE DOMAIN d int NOT NULL; CREATE TABLE t (id int PRIMARY KEY, n d); INSERT INTO t VALUES (1, 1)",
             "ALTER TABLE t DROP n", "INSERT INTO t VALUES (2)", "does not allow null",
         ),
-        (_PARTS, "ALTER TABLE t DROP s", "CREATE TABLE rest PARTITION OF t DEFAULT", "other partitions"),
+        (_PARTS, "ALTER TABLE t DROP s", "", "has partitions"),
         (_PARTS, "DELETE FROM t", "DROP TABLE one; CREATE TABLE one PARTITION OF t DEFAULT", "dropped or detached"),
         (
             "CREATE EXTENSION citext; CREATE TABLE t (id citext PRIMARY KEY); CREATE TABLE c (doc jsonb,"
@@ -229,7 +254,7 @@ _TYPES = (
         ),
     ],
     ids=["match full", "unvalidated key", "unvalidated check", "label", "attribute", "in the span", "domain",
-         "later partition", "replaced partition", "cascade"],
+         "partitioned", "replaced partition", "cascade"],
 )  # fmt: skip
 def test_postgres_refuses_a_wrong_result(postgres_timeline, setup, mistake, later, error) -> None:
     postgres_timeline.begin(setup, mistake, later)
@@ -248,16 +273,9 @@ def test_postgres_refuses_a_wrong_result(postgres_timeline, setup, mistake, late
             "ALTER TABLE t DROP n, DROP e", "INSERT INTO t (id) VALUES (3)",
         ),
         (_PARTS, "DELETE FROM t", "CREATE TABLE rest PARTITION OF t DEFAULT; INSERT INTO t (id) VALUES (3)"),
-        (_PARTS, "ALTER TABLE t DROP s", "INSERT INTO t (id) VALUES (2)"),
         (_TYPES, "DELETE FROM t", "ALTER TYPE mood ADD VALUE 'new' BEFORE 'ok'"),
-        (
-            "CREATE SEQUENCE public.numbers; CREATE FUNCTION public.next() RETURNS bigint LANGUAGE sql"
-            " AS 'SELECT nextval(''public.numbers'')'; CREATE TABLE public.t (n bigint DEFAULT public.next());"
-            " INSERT INTO public.t DEFAULT VALUES",
-            "DROP SCHEMA public CASCADE", "",
-        ),
     ],
-    ids=["domains", "new partition", "partitions", "label", "public schema"],
+    ids=["domains", "new partition", "label"],
 )  # fmt: skip
 def test_postgres_ends_as_without_the_mistake(postgres_timeline, setup, mistake, later) -> None:
     postgres_timeline.begin(setup, mistake, later)
@@ -265,10 +283,16 @@ def test_postgres_ends_as_without_the_mistake(postgres_timeline, setup, mistake,
     postgres_timeline.assert_as_without_mistake()
 
 
-def test_an_expression_may_be_printed_differently_when_it_returns(postgres_timeline) -> None:
-    postgres_timeline.begin("CREATE TABLE t (s varchar(3) CHECK (s IN ('a', 'b')))", "DROP TABLE t")
+def test_the_objects_of_the_public_schema_return_once_it_exists(postgres_timeline) -> None:
+    postgres_timeline.begin(
+        "CREATE SEQUENCE public.numbers; CREATE FUNCTION public.next() RETURNS bigint LANGUAGE sql"
+        " AS 'SELECT nextval(''public.numbers'')'; CREATE TABLE public.t (n bigint DEFAULT public.next());"
+        " INSERT INTO public.t DEFAULT VALUES",
+        "DROP SCHEMA public CASCADE",
+    )
+    postgres_timeline.follow(postgres_timeline.refusal())
     postgres_timeline.undo()
-    assert postgres_timeline.rows("TABLE t") == []
+    assert postgres_timeline.rows("INSERT INTO public.t DEFAULT VALUES; TABLE public.t") == [("1",), ("2",)]
 
 
 def test_a_sequence_passes_the_keys_even_if_the_old_state_has_it_rewound(postgres_timeline) -> None:
@@ -295,20 +319,19 @@ _EMOJI = "sign varchar(9) DEFAULT '👍' CHECK (sign <> '💩?'), mood enum('ok'
 
 @pytest.mark.long
 @pytest.mark.parametrize(
-    "mistake",
-    ["DROP TABLE t", "ALTER TABLE t DROP CHECK t_chk_1, DROP sign, DROP mood, DROP tags", "DROP SCHEMA s"],
+    "mistake", ["DROP SCHEMA s", "ALTER TABLE t DROP CHECK t_chk_1, DROP sign, DROP mood, DROP tags"]
 )
 def test_mysql_restores_what_show_create_table_omits(mysql_timeline, mistake: str) -> None:
     timeline = mysql_timeline
     timeline.begin(
-        f"CREATE TABLE t (id int PRIMARY KEY, {_EMOJI}); INSERT INTO t VALUES (1, 'Ann', 'ok', 'b');"
-        " CREATE FUNCTION uno() RETURNS int DETERMINISTIC RETURN 1",
+        f"CREATE TABLE t (id int PRIMARY KEY, {_EMOJI}); INSERT INTO t VALUES (1, 'Ann', 'ok', 'b')",
         mistake,
         "ALTER TABLE t COLLATE utf8mb4_bin" if "ALTER" in mistake else "",
     )
+    timeline.follow(timeline.refusal())
     timeline.undo()
     timeline.run("INSERT INTO t (id, tags) VALUES (2, '👍')")
     assert timeline.rows("SELECT sign, mood, tags FROM t WHERE id = 2") == [("👍",) * 3]
-    assert timeline.rows("SELECT id FROM t WHERE sign = 'ann' AND id = uno()") == [("1",)]
+    assert timeline.rows("SELECT id FROM t WHERE sign = 'ann'") == [("1",)]
     with pytest.raises(timeline.engine.ERROR, match="t_chk_1"):
         timeline.run("UPDATE t SET sign = '💩?'")

@@ -3,7 +3,6 @@
 import pytest
 
 from cluster.engine import EngineName
-from cluster.errors import CommandFailed
 
 _USERS = (
     "CREATE TABLE users (id int PRIMARY KEY, email varchar(20) UNIQUE, name text, logins int)",
@@ -166,8 +165,7 @@ def test_added_columns_keep_their_values_and_restored_rows_get_defaults(timeline
 
 def test_an_added_column_without_a_default_needs_one(timeline) -> None:
     timeline.begin(_SETUP, "DELETE FROM users", "ALTER TABLE users ADD plan int NOT NULL")
-    with pytest.raises(CommandFailed, match="need a value in plan") as refusal:
-        timeline.script()
-    timeline.run(str(refusal.value).partition("Run: ")[2].replace("...", "7"))
+    assert "plan" in timeline.refusal()
+    timeline.run("ALTER TABLE users ALTER plan SET DEFAULT 7")
     timeline.undo()
     assert timeline.rows("SELECT plan FROM users") == [("7",)] * 3

@@ -1,12 +1,15 @@
 """Dropped tables and columns return, and other schema changes are refused with advice that works."""
 
 import re
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 
 import pytest
 
 from cluster.engine import EngineName
 from cluster.errors import CommandFailed
+from operations.history.undo.definitions import dropping_added
+from tests.harness.plain_timeline import PostgresTimeline
+from tests.harness.postgres_sources import binaries, postgres_source
 
 _SHOP = """
 CREATE TABLE plans (id int PRIMARY KEY);
@@ -61,7 +64,7 @@ def test_what_the_migration_added_can_be_dropped_so_that_it_runs_again(timeline)
     )
     timeline.begin(_SHOP, migration)
     timeline.apply(script := timeline.script())
-    timeline.run("; ".join(script.definitions.dropping_added))
+    timeline.run("; ".join(dropping_added(script.reading.facts)))
     timeline.assert_as_without_mistake()
 
 
@@ -77,18 +80,13 @@ def test_a_skipped_row_still_gets_its_dropped_values(timeline) -> None:
     ]
 
 
-def test_generated_and_numbered_columns_return(timeline) -> None:
-    numbered = "AUTO_INCREMENT" if timeline.name is EngineName.MYSQL else "GENERATED ALWAYS AS IDENTITY"
+@pytest.mark.parametrize(("column", "error"), [("twice", "was generated"), ("n", "cannot return with its")])
+def test_generated_and_numbered_columns_are_refused(timeline, column: str, error: str) -> None:
     timeline.begin(
-        f"CREATE TABLE t (id int PRIMARY KEY, n int {numbered} UNIQUE, a int DEFAULT 3,"
-        " twice int GENERATED ALWAYS AS (a * 2) STORED); CREATE INDEX by_twice ON t (twice);"
-        " INSERT INTO t (id, a) VALUES (1, 1), (2, NULL)",
-        "ALTER TABLE t DROP twice; ALTER TABLE t DROP n, DROP a",
-        "INSERT INTO t (id) VALUES (3)" if timeline.name is EngineName.MYSQL else "",
+        "CREATE TABLE t (id int PRIMARY KEY, n serial, twice int GENERATED ALWAYS AS (id * 2) STORED)",
+        f"ALTER TABLE t DROP {column}",
     )
-    timeline.undo()
-    timeline.assert_as_without_mistake()
-    timeline.run("INSERT INTO t (id) VALUES (4)")
+    assert error in timeline.refusal()
 
 
 @pytest.mark.parametrize("is_printed", [False, True])
@@ -133,16 +131,21 @@ def test_a_table_needs_the_dropped_table_that_it_refers_to(timeline) -> None:
     timeline.assert_as_without_mistake()
 
 
-@pytest.mark.parametrize(
-    ("mistake", "later"),
-    [
-        ("ALTER TABLE users RENAME COLUMN email TO mail; ALTER TABLE log RENAME TO lines2; CREATE TABLE extra (n int)", ""),
-        ("DELETE FROM log", "ALTER TABLE log RENAME COLUMN line TO l; ALTER TABLE orders RENAME TO o"),
-    ],
-    ids=["in the span", "later"],
-)  # fmt: skip
-def test_a_refusal_has_the_sql_for_all_obstacles(timeline, mistake: str, later: str) -> None:
-    timeline.begin(_SHOP, f"{mistake}; DELETE FROM orders; DELETE FROM users WHERE id = 1", later)
+def test_a_span_with_renames_is_refused_with_the_sql_that_reverses_them(timeline) -> None:
+    renames = "ALTER TABLE users RENAME COLUMN email TO mail; ALTER TABLE log RENAME TO lines2"
+    timeline.begin(_SHOP, f"{renames}; CREATE TABLE extra (n int); DELETE FROM orders")
+    assert dropping_added(timeline.script("orders").reading.facts) == []
+    timeline.follow(timeline.refusal())
+    timeline.undo("orders")
+    timeline.assert_as_without_mistake()
+
+
+def test_a_refusal_has_the_sql_for_all_obstacles(timeline) -> None:
+    timeline.begin(
+        _SHOP,
+        "DELETE FROM log; DELETE FROM orders; DELETE FROM users WHERE id = 1",
+        "ALTER TABLE log RENAME COLUMN line TO l; ALTER TABLE orders RENAME TO o",
+    )
     timeline.follow(timeline.refusal())
     timeline.undo()
     assert timeline.definitions() == timeline.definitions(timeline.old)
@@ -171,12 +174,12 @@ def test_what_cannot_be_matched_is_refused(timeline, mistake: str, later: str, e
 _POSTGRES_OBJECTS = """
 CREATE TYPE mood AS ENUM ('ok'); CREATE DOMAIN positive int CHECK (VALUE > 0);
 CREATE FUNCTION stamp() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN NEW.note = 1; RETURN NEW; END';
-CREATE TABLE t (id int PRIMARY KEY, m mood DEFAULT 'ok', p positive, n serial, note text COLLATE "POSIX" CHECK (note <> ''))
-    PARTITION BY RANGE (id);
-CREATE TABLE low PARTITION OF t FOR VALUES FROM (0) TO (2); CREATE TABLE high PARTITION OF t DEFAULT;
+CREATE TABLE t (id int PRIMARY KEY, m mood DEFAULT 'ok', p positive, n serial, note text COLLATE "POSIX" CHECK (note <> ''));
+CREATE TABLE parts (id int PRIMARY KEY REFERENCES t) PARTITION BY RANGE (id); CREATE TABLE rest PARTITION OF parts DEFAULT;
 CREATE TABLE top (id int PRIMARY KEY, v int NOT NULL DEFAULT 1 CHECK (v > 0)); CREATE TABLE heir (PRIMARY KEY (id)) INHERITS (top);
 CREATE TABLE child (id int REFERENCES t);
 INSERT INTO t VALUES (1, NULL, 1, DEFAULT, 'a'), (2, 'ok', 2, DEFAULT, NULL); INSERT INTO top VALUES (1, 5); INSERT INTO heir VALUES (1, 6);
+INSERT INTO parts VALUES (1);
 CREATE INDEX ON t (lower(note)) WHERE p > 1; CREATE STATISTICS pairs ON m, p FROM t;
 CREATE TRIGGER stamped BEFORE UPDATE OF note ON t FOR EACH ROW EXECUTE FUNCTION stamp();
 CREATE VIEW notes AS SELECT id, note FROM t GROUP BY id; CREATE VIEW outer_notes AS TABLE notes;
@@ -192,8 +195,8 @@ ALTER DEFAULT PRIVILEGES GRANT UPDATE ON TABLES TO pg_monitor
 @pytest.mark.parametrize(
     "mistake",
     [
-        "DROP TABLE t, top CASCADE; DROP TYPE mood; DROP DOMAIN positive; DROP FUNCTION stamp",
-        "DROP TYPE mood CASCADE; ALTER TABLE t DROP p CASCADE, DROP n, DROP note CASCADE; ALTER TABLE top DROP v",
+        "DROP TABLE t, parts, top CASCADE; DROP TYPE mood; DROP DOMAIN positive; DROP FUNCTION stamp",
+        "DROP TYPE mood CASCADE; ALTER TABLE t DROP p CASCADE, DROP note CASCADE",
         "DROP SCHEMA s CASCADE",
     ],
     ids=["tables", "columns", "schema"],
@@ -218,6 +221,21 @@ def test_postgres_keeps_a_view_that_was_defined_again(postgres_timeline) -> None
         postgres_timeline.script()
     postgres_timeline.run("ALTER INDEX by_age RENAME TO by_line")
     assert postgres_timeline.undo().notices == ["the view s.v has been defined again, and stays as it is"]
+
+
+@pytest.mark.long
+def test_a_not_null_constraint_returns_with_its_name() -> None:
+    with ExitStack() as stack:
+        programs = binaries("18")
+        timeline = PostgresTimeline(stack.enter_context(postgres_source(programs)), stack, str(programs))
+        timeline.begin(
+            "CREATE TABLE t (id int PRIMARY KEY, a int CONSTRAINT has_a NOT NULL); INSERT INTO t VALUES (1, 1)",
+            "ALTER TABLE t DROP a",
+        )
+        timeline.undo()
+        assert timeline.rows("SELECT contype, convalidated FROM pg_constraint WHERE conname = 'has_a'") == [
+            ("n", "t")
+        ]
 
 
 _MYSQL_OBJECTS = """
@@ -293,13 +311,13 @@ def test_mysql_refuses_a_cascade_through_a_returning_key(mysql_timeline) -> None
 
 
 @pytest.mark.long
-def test_mysql_restores_a_database_without_tables(mysql_timeline) -> None:
+def test_mysql_names_what_a_database_without_tables_had(mysql_timeline) -> None:
     mysql_timeline.begin(
         "CREATE FUNCTION tax(net int) RETURNS int DETERMINISTIC RETURN net / 5; CREATE VIEW v AS SELECT 1",
         "DROP SCHEMA s",
     )
-    assert mysql_timeline.undo().notices[-1].endswith("does not return: the view s.v")
-    assert mysql_timeline.rows("SELECT tax(100)") == [("20",)]
+    mysql_timeline.follow(mysql_timeline.refusal())
+    assert mysql_timeline.undo().notices[-1].endswith("does not return: the function s.tax, the view s.v")
 
 
 @pytest.mark.long

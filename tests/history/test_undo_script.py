@@ -7,7 +7,7 @@ from cluster.errors import CommandFailed
 _SHOP = (
     "CREATE TABLE customers (id int PRIMARY KEY, email varchar(20) UNIQUE, name text)",
     "CREATE TABLE orders (id int PRIMARY KEY, customer int,"
-    " CONSTRAINT buyer FOREIGN KEY (customer) REFERENCES customers (id) ON DELETE CASCADE)",
+    " CONSTRAINT buyer FOREIGN KEY (customer) REFERENCES customers (ID) ON DELETE CASCADE)",
     "INSERT INTO customers VALUES (1, 'a', 'Ann'), (2, 'b', 'Bob')",
     "INSERT INTO orders VALUES (10, 1), (20, 2)",
 )
@@ -57,7 +57,7 @@ def test_no_restored_row_gets_a_skipped_parent(database) -> None:
 
 
 def test_rows_that_changed_again_are_named_and_left_out(database) -> None:
-    database.run(*_SHOP)
+    database.run(*_SHOP, "ALTER TABLE orders DROP CONSTRAINT buyer")
     span = database.mistake("UPDATE customers SET name = 'x'", "DELETE FROM orders WHERE id = 20")
     database.run("UPDATE customers SET email = 'new' WHERE id = 1", "INSERT INTO orders VALUES (20, 1)")
     assert database.apply(database.undo_script(*span, skip_changed=True)) == ""

@@ -15,10 +15,8 @@ _MISTAKES = {
     "rows": "DELETE FROM users WHERE id = 1; UPDATE users SET name = 'x'; INSERT INTO users (id) VALUES (3)",
     "column": "ALTER TABLE users DROP age",
 }
-_CATALOG_QUERY = re.compile(
-    r"(?s)(would differ from the old one' END\) FROM \(|planned' WHERE \().*?(\) found WHERE hash|\) <> '[-\d ]+')"
-)
-"""These are long, and have the IDs of one server."""
+_CATALOG_QUERY = re.compile(r"(?s)(planned' WHERE \().*?\) <> '[-\d ]+'")
+"""It is long, and has the IDs of one server."""
 
 
 @pytest.mark.parametrize("mistake", _MISTAKES)

@@ -1,33 +1,48 @@
 """The SQL that decides what becomes of the rows that have changed again since the span. stage.py has the names."""
 
+import re
 from collections.abc import Callable, Iterator
-from typing import Any, Final, NamedTuple
+from dataclasses import dataclass, field
+from typing import Any, Final
 
-from operations.comparison.tables import ForeignKey
+from operations.comparison.text import printable
 from operations.history.undo import stage as rows
-from operations.history.undo.dialect import Join
-from operations.history.undo.facts import ROWS_NAMED, UndoOptions
+from operations.history.undo.dialect import Query
+from operations.history.undo.facts import ROWS_NAMED, Change, RowList, UndoOptions
 from operations.history.undo.plan import TablePlan
 from operations.history.undo.stage import LIVE, NEW, OLD, Stage, all_of, any_of
+from operations.text import counted, some_of
 
 _COPIES: Final = f"greatest(abs({rows.BEFORE} - {rows.AFTER}), 1)"
 _NUMBER: Final = f"{rows.STATE}.{rows.NUMBER}"
+_STAMPS: Final = re.compile(r"(?i).*(updat|modif|chang|touch|edit|version)\w* (timestamp|datetime|\w*int).*")
+"""The name and the type of a column that applications set with every change of a row."""
 
-Query = Callable[[str], list[Any]]
+
+@dataclass(slots=True)
+class Conflicts:
+    """The rows that have changed again in the live database."""
+
+    rows: RowList = field(default_factory=RowList)
+    columns: set[str] = field(default_factory=set)
+    """The columns that the span and a later commit have both changed."""
+    can_merge: bool = True
+    """Whether a merge has no conflict if it ignores these columns, which only record that a row has changed."""
+
+    @property
+    def column_list(self) -> str:
+        return printable(some_of(sorted(self.columns)))
 
 
-class Decision(NamedTuple):
-    """What the script has decided about the rows of one table. Rows are given by their numbers."""
+@dataclass(slots=True)
+class Outcome:
+    """What a run has done."""
 
-    written: int
-    merged: set[int]
-    gone: int
-    """How many updated rows have been deleted since."""
-    conflicts: int
-    first_conflicts: set[int]
-    columns: set[str]
-    """The columns that conflict even in a merge."""
-    keys_conflict: bool
+    rows: int = 0
+    merged: list[str] = field(default_factory=list)
+    """The key of each row that had changed again, and has got old values."""
+    conflicts: Conflicts = field(default_factory=Conflicts)
+    notices: list[str] = field(default_factory=list)
 
 
 class Decider:
@@ -45,7 +60,8 @@ class Decider:
         self.is_merged = all_of([rows.WAS_UPDATED, rows.IS_CHANGED, is_written])
 
     def preparing(self) -> Iterator[str]:
-        if self._change.updated:
+        """Leave out the updated rows in which only ignored, generated or dropped columns differ."""
+        if self._change.lost or self._change.columns.difference(self.plan.assigned):
             yield self.stage.mark(rows.WRITES, "0", rows.OLD_AND_NEW, f"NOT {all_of([self._was_changed])}")
 
     def deciding(self) -> Iterator[str]:
@@ -91,61 +107,36 @@ class Decider:
             return "FALSE"
         return all_of([self.stage.differ([name], OLD, NEW), self.stage.differ([name], LIVE, NEW)])
 
-    def decision(self, query: Query) -> Decision:
-        """Ask the script's session what `deciding` has found."""
-        stage = self.stage
+    def report(
+        self, query: Query, outcome: Outcome, describe: Callable[[Change, set[int]], Iterator[str]]
+    ) -> Iterator[str]:
+        """Add what `deciding` has found to the outcome. The merged rows are returned, to be read after the commit."""
+        stage, change, conflicts = self.stage, self._change, outcome.conflicts
 
         def count(join: tuple[str, ...], *conditions: str) -> int:
             return int(query(stage.select(f"coalesce(sum({_COPIES}), 0)", join, *conditions))[0][0])
 
-        def numbers(condition: str, limit: str = "") -> set[int]:
-            return {int(number) for (number,) in query(stage.select(_NUMBER, rows.STATES, condition) + limit)}
+        def keys(condition: str, limit: str = "") -> Iterator[str]:
+            numbers = query(stage.select(_NUMBER, rows.STATES, condition) + limit)
+            return describe(change, {int(number) for (number,) in numbers})
 
-        conflicts = count(rows.STATES, rows.IS_CONFLICT)
-        of_keys = (
-            any_of([rows.WAS_DELETED, all_of([rows.WAS_INSERTED, rows.IS_GONE])]) if stage.key else "TRUE"
-        )
+        outcome.rows += count(rows.STATES, self._is_restored)
         is_gone = (rows.IS_GONE, f"NOT {rows.IS_CONFLICT}", self._was_changed)
-        return Decision(
-            written=count(rows.STATES, self._is_restored),
-            merged=numbers(self.is_merged),
-            gone=count(rows.ALL_VERSIONS, *is_gone) if self._change.updated else 0,
-            conflicts=conflicts,
-            first_conflicts=numbers(rows.IS_CONFLICT, f" ORDER BY 1 LIMIT {ROWS_NAMED}")
-            if conflicts
-            else set(),
-            columns=set(self._conflicting_columns(query)) if conflicts and stage.key else set(),
-            keys_conflict=bool(conflicts and count(rows.STATES, rows.IS_CONFLICT, of_keys)),
-        )
-
-    def _conflicting_columns(self, query: Query) -> Iterator[str]:
-        of_updated = {name: self._clashes(name) for name in self.plan.assigned}
-        of_inserted = {name: self.stage.differ([name], LIVE, NEW) for name in self.plan.watched}
-        for join, kind, tests in (
-            (rows.ALL_VERSIONS, rows.WAS_UPDATED, of_updated),
-            (rows.LIVE_AND_NEW, rows.WAS_INSERTED, of_inserted),
-        ):
-            if tests:
-                flags = ", ".join(f"max(CASE WHEN {test} THEN 1 END)" for test in tests.values())
-                [row] = query(self.stage.select(flags, join, kind, rows.IS_CHANGED))
-                yield from (name for name, flag in zip(tests, row, strict=True) if flag)
+        if change.updated and (gone := count(rows.ALL_VERSIONS, *is_gone)):
+            outcome.notices.append(
+                f"{counted(gone, 'row')} of {change.name} that the span changed and a later commit deleted will not return"
+            )
+        if conflicting := count(rows.STATES, rows.IS_CONFLICT):
+            conflicts.rows.count += conflicting
+            conflicts.rows.first += keys(rows.IS_CONFLICT, f" ORDER BY 1 LIMIT {ROWS_NAMED}")
+            conflicts.can_merge &= conflicting == count(rows.STATES, rows.IS_CONFLICT, rows.WAS_UPDATED)
+            for column in change.new.columns_named(self.plan.assigned):
+                if count(rows.ALL_VERSIONS, rows.IS_CHANGED, self._clashes(column.name)):
+                    conflicts.columns.add(column.name)
+                    conflicts.can_merge &= bool(_STAMPS.fullmatch(f"{column.name} {column.type}"))
+        return keys(self.is_merged)
 
     def refusing(self, problem: str) -> str:
         """Fail if a row conflicts."""
         message = self.stage.sql.text(f"a row of {self._change.name} has changed since{problem}")
         return self.stage.sql.refuse(self.stage.select(message, rows.STATES, rows.IS_CONFLICT))
-
-    def refusing_children(self, key: ForeignKey, child: Stage) -> str:
-        """Fail if an old row of the child refers to a row of this table that is skipped."""
-        stage, problem = (
-            self.stage,
-            f", and restored rows of {key.child.table} refer to it (foreign key {key.name})",
-        )
-        if not stage.key or not {*key.parent.columns}.isdisjoint(self._change.lost):
-            return self.refusing(problem)
-        refers = stage.equal(
-            stage.target, key.parent.columns, OLD, child.table.columns_named(key.child.columns)
-        )
-        sources, condition = stage.join(rows.LIVE_IN_TARGET, rows.IS_CONFLICT, refers)
-        message = stage.sql.text(f"a row of {self._change.name} has changed since{problem}")
-        return stage.sql.refuse(stage.query(message, Join({**sources, OLD: child.names[OLD]}, condition)))

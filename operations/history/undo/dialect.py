@@ -2,16 +2,16 @@
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from cluster.engines.table_name import TableName
-from operations.comparison.tables import Column, ForeignKey, Table, Value
-from operations.history.undo.facts import Change, ColumnName, TableRules
-from operations.history.undo.layouts import Layout
+from operations.comparison.tables import Column, Table, Value
+from operations.history.undo.facts import Change, Definition, State, TableRules
 from operations.text import counted
 
 Batch = list[tuple[int, tuple[int, int], tuple[tuple[Value, ...], tuple[Value, ...]]]]
 """Changed rows. Each has its number, its copies before and after the span, and its values before and after."""
+Query = Callable[[str], list[Any]]
 
 
 class Join(NamedTuple):
@@ -21,17 +21,6 @@ class Join(NamedTuple):
     condition: str
 
 
-class Definition(NamedTuple):
-    """An object in the catalog."""
-
-    table: TableName | None
-    """The table or the partition that it is, or is a part of."""
-    columns: frozenset[str]
-    """The columns without which it cannot exist."""
-    hash: str
-    drop: str | None
-
-
 @dataclass(slots=True)
 class Additions:
     """The statements for everything but rows, by their place in the script."""
@@ -39,7 +28,6 @@ class Additions:
     before_staging: list[str] = field(default_factory=list)
     before_values: list[str] = field(default_factory=list)
     """From here on, the script has its locks. Then dropped columns get their old values."""
-    before_defaults: list[str] = field(default_factory=list)
     before_rows: list[str] = field(default_factory=list)
     after_rows: list[str] = field(default_factory=list)
     after_commit: list[str] = field(default_factory=list)
@@ -47,29 +35,27 @@ class Additions:
     """For a statement that a rollback does not reverse, the one that does."""
     locked: dict[TableName, bool] = field(default_factory=dict)
     """The tables whose definitions the statements change or refer to, and whether their readers must wait too."""
-    hidden: dict[TableName | ColumnName, str] = field(default_factory=dict)
+    hidden: dict[TableName | tuple[TableName, str], str] = field(default_factory=dict)
     """The name that a table or a column has until `before_rows`."""
-    defaulted: set[ColumnName] = field(default_factory=set)
-    """The columns that are set to DEFAULT in later rows."""
-    nullable: set[ColumnName] = field(default_factory=set)
     restored: list[str] = field(default_factory=list)
     """A description of each object."""
     notices: list[str] = field(default_factory=list)
+    obstacles: list[str] = field(default_factory=list)
 
-    def report_later_rows(self, change: Change, column: str, *, have_values: bool, not_null: str) -> bool:
+    def report_column(self, change: Change, column: str, *, has_default: bool, not_null: str | None) -> bool:
         """`not_null` makes the column NOT NULL, if it was. Returns whether the script must leave that out."""
+        self.restored.append(f"the column {column} of {change.name}")
         if rows := change.later_rows.count:
-            value = "the default value" if have_values else "no value"
+            value = "the default value" if has_default else "no value"
             self.notices.append(
                 f"{value} in the column {column} for {counted(rows, 'later row')}: {change.later_rows}"
             )
-        if rows and not_null and not have_values:
-            self.nullable.add((change.name, column))
+        if stays_nullable := bool(rows and not_null and not has_default):
             self.notices.append(
                 f"the column {column} of {change.name} returns without NOT NULL. When the later rows have values,"
                 f" run: {not_null}"
             )
-        return (change.name, column) in self.nullable
+        return stays_nullable
 
 
 class UndoCatalog(Protocol):
@@ -77,25 +63,13 @@ class UndoCatalog(Protocol):
 
     has_ids: bool
 
-    def layouts(self, state: int) -> dict[TableName, Layout]: ...
+    def state(self, number: int) -> State: ...
 
-    def schemas(self, state: int) -> set[str]: ...
+    def definitions(self, query: Query) -> list[Definition]:
+        """List all objects that a session sees. Newer ones come first."""
 
-    def foreign_keys(self, state: int) -> list[ForeignKey]: ...
-
-    def definitions(self, state: int) -> dict[str, Definition]:
-        """Return all objects, by a description such as "the index public.by_name". Newer ones come first."""
-
-    def differing(self, expected: Mapping[str, str]) -> str:
-        """Return a query for the `name` and the `hash` of each of these objects that has another hash, or none."""
-
-    def changed_types(self, table: Table) -> set[str]:
-        """Describe the types of these old columns in which a value's text has got another meaning."""
-
-    def rules(self, table: Table) -> TableRules: ...
-
-    def fingerprint(self, table: TableName) -> tuple[str, str]:
-        """Return a query for a hash of what the script assumes about a live table, and its present result."""
+    def rules(self, change: Change, *, exists: bool) -> TableRules:
+        """`exists` says that the live database has the table."""
 
     def add_related(
         self,
@@ -142,8 +116,6 @@ class UndoDialect(Protocol):
 
     def same(self, columns: Sequence[Column], alias: str, other: str) -> str:
         """Return the condition that two rows store the same values. NULL is the same as NULL."""
-
-    def is_null(self, expression: str) -> str: ...
 
     def checksum(self, table: Table) -> str:
         """Return the expression for `Row.checksum`."""

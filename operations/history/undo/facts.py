@@ -5,18 +5,12 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from cluster.engines.table_name import TableName
-from cluster.errors import FailedWithLines
 from operations.comparison.compare import TableDifference
-from operations.comparison.tables import Column, ForeignKey, Table
-from operations.comparison.text import printable
+from operations.comparison.tables import ForeignKey, Table
 from operations.history.undo.layouts import Layout
 
 ROWS_NAMED: Final = 5
-MISSING_ADVICE: Final = (
-    "which no longer exists. Undo the span that dropped it first; if that is this span, add it with --table"
-)
-
-ColumnName = tuple[TableName, str]
+MISSING_ADVICE: Final = "which has been dropped or renamed. If this span dropped it, add it with --table"
 
 
 class UndoOptions(NamedTuple):
@@ -33,14 +27,6 @@ class UndoOptions(NamedTuple):
         return not {column, f"{table.name}.{column}", f"{table}.{column}"}.isdisjoint(self.ignored_columns)
 
 
-class Refused(FailedWithLines):
-    """An undo cannot begin. An obstacle ends with the SQL that removes it, if there is any."""
-
-    def __init__(self, obstacles: Sequence[str]) -> None:
-        self.obstacles = list(dict.fromkeys(obstacles))
-        super().__init__("\n- ".join(["nothing was undone, because:", *map(printable, self.obstacles)]))
-
-
 @dataclass(slots=True)
 class RowList:
     """A number of rows, and the keys of the first ones."""
@@ -53,15 +39,15 @@ class RowList:
 
 
 class TableRules(NamedTuple):
-    """How the rows of a live table may be changed."""
+    """How the rows of a table may be changed."""
 
-    required: Collection[str] = ()
-    """Columns that are NOT NULL and have no default."""
     nullable: Collection[str] = ()
     automatic: Collection[str] = ()
     """Columns that every UPDATE changes unless it assigns them."""
     obstacles: Sequence[tuple[str, str]] = ()
-    """INSERT, UPDATE or DELETE, each with an obstacle to it, such as a trigger."""
+    """INSERT, UPDATE or DELETE, each with an obstacle to it, such as a trigger. ANY stands for all."""
+    fingerprint: tuple[str, str] = ("", "")
+    """A query for a hash of what the script assumes about the table, and its present result."""
 
 
 @dataclass(slots=True)
@@ -106,30 +92,31 @@ class Change:
         return bool(self.deleted and self.inserted)
 
 
+class Definition(NamedTuple):
+    """An object in the catalog, such as an index."""
+
+    kind: str
+    name: str
+    table: TableName | None
+    """The table or the partition that it is, or is a part of."""
+    drop: str | None
+
+    def __str__(self) -> str:
+        return f"the {self.kind} {self.name}"
+
+
 class State(NamedTuple):
-    """The tables at one time."""
+    """The schema at one time."""
 
     tables: Mapping[TableName, Table]
     layouts: Mapping[TableName, Layout]
     owners: Mapping[int, TableName]
     """The table that has each of the engine's IDs. A partition has an ID of its own."""
+    keys: Sequence[ForeignKey] = ()
+    definitions: Sequence[Definition] = ()
 
     def ids(self, name: TableName) -> set[int]:
         return {id for id, owner in self.owners.items() if owner == name}
-
-    def family(self, name: TableName) -> set[int]:
-        """Return the IDs of the table, and of those that inherit from it."""
-        children = (table.name for table in self.tables.values() if name in table.parents)
-        return self.ids(name).union(*map(self.family, children))
-
-
-class Dropped(NamedTuple):
-    """What the span dropped."""
-
-    tables: dict[TableName, Table]
-    columns: dict[TableName, list[Column]]
-    """Those of the tables that stayed."""
-    schemas: Collection[str]
 
 
 @dataclass(slots=True)
@@ -144,8 +131,4 @@ class Facts:
     chosen: Collection[TableName] = ()
     differences: list[TableDifference] = field(default_factory=list)
     changes: dict[TableName, Change] = field(default_factory=dict)
-    dropped: Dropped = field(default_factory=lambda: Dropped({}, {}, ()))
-    keys: Sequence[ForeignKey] = ()
-    """The live foreign keys."""
-    changed_types: dict[TableName, set[str]] = field(default_factory=dict)
-    """The types in which the text of a table's old values would now mean something else."""
+    dropped_schemas: Collection[str] = ()

@@ -8,8 +8,8 @@ class NumberedLayout(NamedTuple):
     """A PostgreSQL table. No column ever gets the number of another."""
 
     numbers: Mapping[str, int]
-    versions: Mapping[str, str | None] = {}
-    """The transaction that last changed each column's definition, unless any rewrite of the table will."""
+    versions: Mapping[str, str] = {}
+    """The transaction that last changed each column's definition."""
     files: frozenset[int] = frozenset()
 
     def trace(self, later: Self) -> dict[str, str | None]:
@@ -60,9 +60,9 @@ def trace(earlier: Layout, later: Layout) -> dict[str, str | None]:
     return earlier.trace(later)  # type: ignore[arg-type]  # all states have one engine
 
 
-def may_be_converted(earlier: Layout, name: str, later: Layout, later_name: str) -> bool:
+def may_be_converted(earlier: Layout, later: Layout, name: str) -> bool:
     """Return whether a column was redefined and its table rewritten, as ALTER ... TYPE ... USING does."""
     if not (isinstance(earlier, NumberedLayout) and isinstance(later, NumberedLayout)):
         return False  # MySQL converts values only to another type
-    is_redefined = earlier.versions.get(name) not in (None, later.versions.get(later_name))
+    is_redefined = earlier.versions.get(name) != later.versions.get(name)
     return is_redefined and bool(earlier.files) and earlier.files.isdisjoint(later.files)

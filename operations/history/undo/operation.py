@@ -19,8 +19,10 @@ from operations.history.past import Past, State
 from operations.history.search import commit_time
 from operations.history.selection import select_tables
 from operations.history.sides import Chosen, opened_sides
+from operations.history.undo.conflicts import Outcome
+from operations.history.undo.definitions import dropping_added
 from operations.history.undo.facts import UndoOptions
-from operations.history.undo.run import Outcome, OutcomeUnknown, UndoRun
+from operations.history.undo.run import OutcomeUnknown, UndoRun
 from operations.history.undo.script import UndoScript
 from proto.clusters_pb2 import MakeClusterReply, MakeSnapshotRequest
 from proto.control_pb2 import DeleteClusterRequest
@@ -119,10 +121,12 @@ def prepared_undo(
 ) -> Iterator[Undo]:
     """Read the history, and plan. The clones are gone when the block begins."""
     engine, writer = past.engine, past.writer_of(chosen.cluster)
-    with ExitStack() as stack:
+    tables, merge, ignored = options.tables, options.merge, options.ignored_columns
+    scripts: list[UndoScript] = []
+    with _advising_a_copy(past, chosen, scripts), ExitStack() as stack:
         with (
             opened_sides(
-                past, chosen, options.tables, merge=options.merge, ignored=options.ignored_columns
+                past, chosen, tables, merge=merge, ignored=ignored, on_script=scripts.append
             ) as sides,
             engine.reader(sides[0]) as before,
             engine.reader(sides[1]) as after,
@@ -135,13 +139,12 @@ def prepared_undo(
                 _check_limit(transactions, options.max_transactions)
             script = stack.enter_context(closing(UndoScript(engine, before, after, live, options)))
             only, left_out = select_tables(engine, sides, (before, after), options.tables)
-            stack.enter_context(_advising_a_copy(past, chosen, script))
+            scripts.append(script)
             script.build(only, sides[0], progress)
-            reading, notices = script.reading, script.additions.notices
-            facts = reading.facts
-            if any(facts.dropped) or engine.schema_text(sides[0]) != engine.schema_text(sides[1]):
+            facts, notices = script.reading.facts, script.additions.notices
+            if engine.schema_text(sides[0]) != engine.schema_text(sides[1]):
                 notices.append(
-                    "that span changed the schema, of which only dropped tables, columns and schemas return; see `sixfold diff`"
+                    "that span changed the schema, of which only dropped tables and columns return; see `sixfold diff`"
                 )
             if not options.tables and (others := other_differences(before, after)):
                 notices.append(
@@ -151,34 +154,34 @@ def prepared_undo(
         report = UndoReport(
             chosen.cluster,
             facts.differences,
-            reading.compared,
+            script.reading.compared,
             transactions,
             script.additions.restored,
             notices,
             left_out,
-            script.definitions.dropping_added,
+            dropping_added(facts),
         )
         yield Undo(past, chosen, script, report)
 
 
 @contextmanager
-def _advising_a_copy(past: Past, chosen: Chosen, script: UndoScript) -> Iterator[None]:
-    """End a refusal with the commands that give the user the old rows."""
+def _advising_a_copy(past: Past, chosen: Chosen, scripts: list[UndoScript]) -> Iterator[None]:
+    """End a refusal with the commands that give the user the old rows of the tables that the scripts have read."""
     try:
         yield
     except OutcomeUnknown:
         raise
     except CommandFailed as error:
-        facts, old = script.reading.facts, chosen.spans[0].old
+        old, differences = chosen.spans[0].old, (script.reading.facts.differences for script in scripts)
+        names = sorted({table.name for tables in differences for table in tables if table.only_in != "new"})
+        if not names:
+            raise
         # A state within a flush has the time of that whole flush.
         options = ["--at", commit_time(past.commit_at(old).time_us - bool(old.cut))]
         if (writer := past.writer_of(chosen.cluster)).only_database:
             options += ["--database", writer.login.database]
         copy = partial(command, "restore-table", dir=past.dir, control=past.control, cluster=chosen.cluster)
-        names = (difference.name for difference in facts.differences if difference.only_in != "new")
         copies = [copy(str(name), *options, "--as", f"{name.name}_old") for name in names]
-        if not copies:
-            raise
         raise FailedWithLines("\n".join([str(error), _COPY_ADVICE, *map(printable, copies)])) from error
 
 

@@ -47,22 +47,15 @@ def make_plan(
     """`checks_each_row` says that the engine enforces foreign keys at once, and not at the end of a statement."""
     tables = [_plan_table(change, options) for change in facts.changes.values()]
     existing = {table.change.name: table for table in tables if not table.change.is_dropped}
-    keys = [
-        key for key in facts.keys if checks_each_row and {key.child.table, key.parent.table} <= {*existing}
-    ]
-    steps = list(_steps(existing, keys))
+    keys = [key for key in facts.live.keys if {key.child.table, key.parent.table} <= {*existing}]
+    steps = list(_steps(existing, keys if checks_each_row else []))
     names = sorted({*(difference.name for difference in facts.differences), *facts.changes})
     of_schema = [(name, text) for name in names for text in Obstacles(facts, quote).of_table(name)]
     obstacles = [text for _, text in of_schema]
-    for name, table in existing.items():
+    for name, change in facts.changes.items():
         verbs = {step.verb.replace("LINK", "UPDATE") for step in steps if step.table == name}
-        verbs |= {"UPDATE"} if table.change.lost else set()
-        obstacles += [text for verb, text in table.change.rules.obstacles if verb in verbs]
-    for name, types in facts.changed_types.items():
-        obstacles += [
-            f"{type} has changed, so the old values of {name} would mean something else"
-            for type in sorted(types)
-        ]
+        verbs |= {"ANY", "UPDATE"} if change.lost else {"ANY"}
+        obstacles += [text for verb, text in change.rules.obstacles if verb in verbs]
     outside_keys = [
         (table.name, name) for table in facts.after.tables.values() for name in {*table.names} - {*table.key}
     ]
@@ -70,6 +63,17 @@ def make_plan(
         if not any(UndoOptions(ignored_columns=[typed]).ignores(*column) for column in outside_keys):
             obstacles.append(f"cannot ignore {typed!r}: no table has such a column outside its key")
     return Plan(tables, steps, obstacles, {name for name, _ in of_schema})
+
+
+def why_not_skipped(facts: Facts, name: TableName) -> str:
+    """Return the reason, if any, why the rows of this table can only return together."""
+    if facts.changes[name].may_have_moved:
+        return "the mistake may have changed its key"
+    for key in (*facts.live.keys, *facts.before.keys):
+        child = facts.changes.get(key.child.table) if key.parent.table == name else None
+        if child and (child.deleted or {*key.child.columns} & {*child.columns, *child.lost}):
+            return f"restored rows of {child.name} may refer to it (foreign key {key.name})"
+    return ""
 
 
 def _plan_table(change: Change, options: UndoOptions) -> TablePlan:
@@ -80,58 +84,40 @@ def _plan_table(change: Change, options: UndoOptions) -> TablePlan:
 
 def _steps(tables: dict[TableName, TablePlan], keys: Sequence[ForeignKey]) -> Iterator[Step]:
     """Delete first, to free unique values, unless children refer to the rows until they are updated."""
-    order = _parents_first(tables, keys)
-    late: set[TableName] = set()
-    for name in reversed(order):
-        for key in keys:
-            if key.child.table == name and (
-                name in late or tables[name].change.columns & {*key.child.columns}
-            ):
-                late.add(key.parent.table)
-    deletes = [Step("DELETE", name) for name in reversed(order) if tables[name].change.inserted]
-    yield from (step for step in deletes if step.table not in late)
-    after_inserts = []
-    for position, name in enumerate(order):
-        change = tables[name].change
-        # The parents of these columns return in this statement or a later one.
-        waiting = {
-            column
-            for key in keys
-            if key.child.table == name
-            and key.parent.table in order[position:]
-            and tables[key.parent.table].change.deleted
-            for column in key.child.columns
-        }
-        updates = [Step("UPDATE", name)] if tables[name].assigned else []
-        if waiting.intersection(tables[name].assigned):
-            after_inserts += updates
-        else:
-            yield from updates
-        if change.deleted or (change.old_total.count and not change.old.key):
-            postponed = (
-                sorted(waiting.intersection(change.rules.nullable, change.old.names))
-                if change.old.key
-                else []
-            )
-            yield Step("INSERT", name, postponed)
-            after_inserts += [Step("LINK", name, postponed)] if postponed else []
-    yield from after_inserts
-    yield from (step for step in deletes if step.table in late)
+    changes = {name: table.change for name, table in tables.items()}
+    order = _parents_first(changes, keys)
+    deletes = [Step("DELETE", name) for name in reversed(order) if changes[name].inserted]
+    are_late = any(
+        changes[key.parent.table].inserted and changes[key.child.table].columns & {*key.child.columns}
+        for key in keys
+    )
+    yield from () if are_late else deletes
+    for name in order:
+        change, updates = changes[name], [Step("UPDATE", name)] if tables[name].assigned else []
+        # A row may refer to one that returns later in the same statement.
+        own_keys = (key for key in keys if key.child.table == name == key.parent.table)
+        referring, inserts = {column for key in own_keys for column in key.child.columns}, []
+        if change.deleted and change.old.key:
+            postponed = sorted(referring.intersection(change.rules.nullable, change.old.names))
+            inserts = [
+                Step("INSERT", name, postponed),
+                *([Step("LINK", name, postponed)] if postponed else []),
+            ]
+        elif change.old_total.count and not change.old.key:
+            inserts = [Step("INSERT", name)]
+        yield from inserts + updates if referring & change.columns else updates + inserts
+    yield from deletes if are_late else ()
 
 
-def _parents_first(tables: dict[TableName, TablePlan], keys: Sequence[ForeignKey]) -> list[TableName]:
-    """A cycle begins with a table whose references may be NULL."""
-    order, rest = [], list(tables)
-
-    def urgency(name: TableName) -> tuple[bool, bool]:
-        unmet = [
-            key for key in keys if key.child.table == name != key.parent.table and key.parent.table in rest
-        ]
-        return any(
-            {*key.child.columns}.isdisjoint(tables[name].change.rules.nullable) for key in unmet
-        ), bool(unmet)
-
-    while rest:
-        order.append(min(rest, key=urgency))
-        rest.remove(order[-1])
+def _parents_first(changes: dict[TableName, Change], keys: Sequence[ForeignKey]) -> list[TableName]:
+    """Only a parent counts whose keys change. If such tables form a cycle, the engine may refuse."""
+    parents = {name: set[TableName]() for name in changes}
+    for key in keys:
+        parent = changes[key.parent.table]
+        if parent.deleted or parent.inserted or parent.columns & {*key.parent.columns}:
+            parents[key.child.table] |= {parent.name} - {key.child.table}
+    order: list[TableName] = []
+    while parents:
+        order.append(min(parents, key=lambda name: len(parents[name] & parents.keys())))
+        del parents[order[-1]]
     return order

@@ -14,7 +14,7 @@ from operations.comparison.coverage import Compared
 from operations.comparison.tables import BUCKETS, Row, Table, TableReader
 from operations.comparison.text import describe_row
 from operations.history.undo.dialect import Batch, UndoCatalog
-from operations.history.undo.facts import ROWS_NAMED, Change, Facts, State
+from operations.history.undo.facts import ROWS_NAMED, Change, Facts
 from operations.history.undo.layouts import trace
 from runtime.files.temporary import Spool
 
@@ -33,11 +33,7 @@ class Reading:
         self._batch: Batch = []
         self._characters = 0
         self._current: Change | None = None
-        before, after, live = (
-            State(reader.tables(), catalog.layouts(state), reader.storage())
-            for state, reader in enumerate(readers)
-        )
-        self.facts = Facts(before, after, live, catalog.has_ids)
+        self.facts = Facts(catalog.state(0), catalog.state(1), catalog.state(2), catalog.has_ids)
         self.compared = Compared()
 
     def close(self) -> None:
@@ -55,10 +51,10 @@ class Reading:
             for name in facts.chosen
             if name in before.tables and name in after.tables
         }
-        altered = {name for name, names in traces.items() if list(names) != list(names.values())}
+        narrowed = {name for name, names in traces.items() if None in names.values()}
 
         def add(table: Table, rows: RowChange) -> None:
-            if table.name not in altered:
+            if table.name not in narrowed:
                 if table.name not in facts.changes:
                     self._begin(_with(before.tables[table.name], table.names, table.key), table)
                 self._add(rows)
@@ -67,44 +63,35 @@ class Reading:
         for difference in facts.differences:
             name = difference.name
             if difference.only_in == "old" and before.ids(name).isdisjoint(after.owners):
-                table = facts.dropped.tables[name] = before.tables[name]
+                table = before.tables[name]
                 self._begin(table, table).is_dropped = True
                 for rows in _all_rows(self._old, table):
                     self._add(rows)
-            elif name in altered:
-                self._read_altered(before.tables[name], after.tables[name], traces[name])
+            elif name in narrowed:
+                self._read_narrowed(before.tables[name], after.tables[name], traces[name])
         self._flush()
         facts.changes = {
             name: change
             for name, change in facts.changes.items()
             if name in self._spools or change.lost or change.is_dropped
         }
-        facts.keys = self._catalog.foreign_keys(2)
         for name, change in facts.changes.items():
-            facts.changed_types[name] = self._catalog.changed_types(change.old)
-            if name in facts.live.tables and not change.is_dropped:
-                change.rules = self._catalog.rules(facts.live.tables[name])
+            change.rules = self._catalog.rules(
+                change, exists=name in facts.live.tables and not change.is_dropped
+            )
         return facts
 
-    def _read_altered(self, before: Table, after: Table, traced: dict[str, str | None]) -> None:
-        """Read a table whose columns the span dropped or renamed. A renamed one must have its old name again."""
-        names = {old: new for old, new in traced.items() if new}
-        if dropped := [column for column in before.columns if column.name not in names]:
-            self.facts.dropped.columns[before.name] = dropped
-        lost = [column.name for column in dropped if not column.generated]
-        key = before.key if {names.get(name) for name in before.key} == set(after.key) else ()
-        stored = _with(after, names.values(), tuple(names[name] for name in key))
-        columns = tuple(
-            column._replace(name=name) for name, column in zip(names, stored.columns, strict=True)
-        )
-        change = self._begin(_with(before, [*names, *lost], key), replace(stored, columns=columns, key=key))
-        for rows in (
-            changed_rows({self._old: change.old, self._new: stored}, _ALL_BUCKETS) if key or not lost else ()
-        ):
-            self._add(rows)
+    def _read_narrowed(self, before: Table, after: Table, traced: dict[str, str | None]) -> None:
+        """Read all rows of a table of which the span dropped columns, and find the rows that were inserted since."""
+        kept = [name for name in traced if traced[name] == name]
+        lost = [name for name in traced if traced[name] is None]
+        key = before.key if {*before.key} == {*after.key} <= {*kept} else ()
+        change = self._begin(_with(before, kept + lost, key), _with(after, kept, key))
         live = self.facts.live.tables.get(before.name)
-        if key and lost and live and set(key) == set(live.key):
-            keys = {self._new: _with(stored, stored.key, stored.key), self._live: _with(live, key, key)}
+        if key and live and {*key} == {*live.key}:  # otherwise there is an obstacle
+            for rows in changed_rows({self._old: change.old, self._new: change.new}, _ALL_BUCKETS):
+                self._add(rows)
+            keys = {self._new: _with(after, key, key), self._live: _with(live, key, key)}
             for _, row, *_ in changed_rows(keys, _ALL_BUCKETS):
                 change.later_rows.count += bool(row)
                 if row and change.later_rows.count <= ROWS_NAMED:

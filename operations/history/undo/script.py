@@ -5,14 +5,16 @@ from dataclasses import replace
 from typing import Final
 
 from cluster.engines.table_name import TableName
+from cluster.errors import FailedWithLines
 from operations.comparison.compare import Progress
 from operations.comparison.tables import Table, TableReader
+from operations.comparison.text import printable
 from operations.history.engine import HistoryEngine, Server
-from operations.history.undo import check
+from operations.history.undo import check, definitions
 from operations.history.undo.conflicts import Decider
-from operations.history.undo.dialect import Additions
-from operations.history.undo.facts import Change, Refused, UndoOptions
-from operations.history.undo.plan import make_plan
+from operations.history.undo.dialect import Additions, Query
+from operations.history.undo.facts import Change, UndoOptions
+from operations.history.undo.plan import make_plan, why_not_skipped
 from operations.history.undo.reading import Reading
 from operations.history.undo.stage import CHANGED_SINCE, LIVE, NEW, OLD, STATE, STATES, WRITES, Stage
 from operations.history.undo.writes import Writes, inserting
@@ -48,23 +50,15 @@ class UndoScript:
         """Read the states, and plan. `source` is the server of the old one. Raises CommandFailed."""
         catalog, facts = self._catalog, self.reading.read(only, progress)
         if not self.options.tables:
-            facts.dropped = facts.dropped._replace(schemas=sorted(catalog.schemas(0) - catalog.schemas(1)))
+            schemas = (found for found in definitions.dropped(facts) if found.kind in ("schema", "database"))
+            facts.dropped_schemas = {found.name for found in schemas}
         self._sql = sql = self._engine.undo_dialect(*self._readers, facts.changes)
         self._plan = plan = make_plan(facts, self.options, sql.name, checks_each_row=sql.checks_each_row)
-        try:
-            if any(facts.dropped) and plan.blocked.isdisjoint(
-                {*facts.dropped.tables, *facts.dropped.columns}
-            ):
-                self.additions = self._engine.undo_schema(*self._readers, source, facts)
-        except Refused as error:
-            raise Refused([*plan.obstacles, *error.obstacles]) from error
-        if plan.obstacles:
-            raise Refused(plan.obstacles)
-        self.additions.notices += [
-            f"{difference.name} was renamed in that span and has its name again; its rows stay as they are"
-            for difference in facts.differences
-            if difference.only_in == "old" and difference.name not in facts.dropped.tables
-        ]
+        dropped = {name: change for name, change in facts.changes.items() if change.is_dropped or change.lost}
+        if (dropped or facts.dropped_schemas) and plan.blocked.isdisjoint(dropped):
+            self.additions = self._engine.undo_schema(*self._readers, source, facts)
+        if obstacles := dict.fromkeys([*plan.obstacles, *self.additions.obstacles]):
+            raise FailedWithLines("\n- ".join(["nothing was undone, because:", *map(printable, obstacles)]))
         self._stages = {
             name: Stage(sql, number, change, self._result(change))
             for number, (name, change) in enumerate(facts.changes.items(), 1)
@@ -74,20 +68,21 @@ class UndoScript:
             table.change.name: Decider(table, self._stages[table.change.name], self.options)
             for table in existing
         }
-        self._fingerprints = {name: catalog.fingerprint(name) for name in self.deciders}
-        self._keys = dict.fromkeys(
-            [*facts.keys, *catalog.foreign_keys(0)] if self.options.skip_changed else []
-        )
-        self._cascading = {
-            f"sixfold_child_{number}": key
-            for number, key in enumerate(key for key in facts.keys if key.parent.table in self.deciders)
-            if sql.checks_each_row and key.cascades
-        }
+        keys = (key for key in facts.live.keys if key.cascades and key.parent.table in self.deciders)
+        self._cascading = {f"sixfold_child_{number}": key for number, key in enumerate(keys)}
         related = catalog.add_related(
             self.additions, facts.chosen, [*facts.changes.values()], self.reading.batches
         )
         self._related.extend(statement.encode() for statement in related)
-        self.definitions = check.Definitions(catalog, facts, self.additions.nullable)
+        if self.is_empty:
+            self.additions.notices += definitions.missing(facts, facts.live.definitions)
+
+    def missing(self, query: Query) -> list[str]:
+        """Ask the session that has run the script which of the dropped objects have not returned."""
+        facts = self.reading.facts
+        return definitions.missing(
+            facts, self._catalog.definitions(query) if definitions.dropped(facts) else ()
+        )
 
     def _result(self, change: Change) -> Table:
         if change.is_dropped:
@@ -112,7 +107,7 @@ class UndoScript:
         yield from sql.locking(tables, self.additions.locked)
         for name, decider in self.deciders.items():
             yield from decider.stage.reading_live()
-            query, hash = self._fingerprints[name]
+            query, hash = decider.plan.change.rules.fingerprint
             message = sql.text(f"the definition of {name} has changed since this undo was planned")
             yield sql.refuse(f"SELECT {message} WHERE ({query}) <> '{hash}'")
             yield from decider.deciding()
@@ -137,8 +132,6 @@ class UndoScript:
         yield from (statement for table in writes.values() for statement in table.merging())
         yield from (sql.writing_settings, *additions.before_values)
         yield from (statement for table in writes.values() for statement in table.filling())
-        yield from additions.before_defaults
-        yield from (statement for table in writes.values() for statement in table.defaulting())
         yield from additions.before_rows
         if steps := self._plan.steps:
             counts = {
@@ -150,24 +143,14 @@ class UndoScript:
         yield from (*additions.after_rows, *map(bytes.decode, self._related), sql.own_settings)
         for decider in self.deciders.values():
             yield from check.of_rows(decider.plan, decider.stage)
-        yield from map(sql.refuse, self.definitions.problems(sql.text))
 
     def _refusing(self) -> Iterator[str]:
-        """Fail at a conflict, or with --skip-changed at one whose row belongs to a restored one."""
-        for decider in self.deciders.values():
+        """Fail at a conflict, or with --skip-changed at one whose row may belong to a restored one."""
+        for name, decider in self.deciders.items():
             if not self.options.skip_changed:
                 yield decider.refusing("")
-            elif decider.plan.change.may_have_moved:
-                yield decider.refusing(
-                    ", and cannot be skipped, because the mistake may have changed its key"
-                )
-        for key in self._keys:
-            if key.parent.table in self.deciders and (child := self._stages.get(key.child.table)):
-                change, columns = child.change, {*key.child.columns}
-                returns = change.deleted or columns & {*change.columns, *change.lost}
-                exists = {*key.parent.columns} <= {*self._stages[key.parent.table].table.names}
-                if returns and exists and columns <= {*change.old.names}:
-                    yield self.deciders[key.parent.table].refusing_children(key, child)
+            elif reason := why_not_skipped(self.reading.facts, name):
+                yield decider.refusing(f", and cannot be skipped, because {reason}")
 
     def finishing(self) -> list[str]:
         """Return the statements that follow the COMMIT."""

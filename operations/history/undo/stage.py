@@ -31,9 +31,7 @@ LIVE_AND_NEW: Final = (LIVE, STATE, NEW)
 ALL_VERSIONS: Final = (LIVE, STATE, OLD, NEW)
 OLD_IN_TARGET: Final = (STATE, OLD, TARGET)
 NEW_IN_TARGET: Final = (STATE, NEW, TARGET)
-LIVE_IN_TARGET: Final = (STATE, LIVE, TARGET)
 COPIES_IN_TARGET: Final = (TARGET, STATE)
-WHOLE_TARGET: Final = (TARGET,)
 
 NUMBER: Final = "sixfold_row"
 COPY: Final = "sixfold_copy"
@@ -80,9 +78,6 @@ class Stage:
     def differ(self, names: Iterable[str], alias: str, other: str) -> str:
         return f"NOT {self.same(names, alias, other)}"
 
-    def is_null(self, name: str, alias: str) -> str:
-        return self.sql.is_null(f"{alias}.{self.sql.name(name)}")
-
     def values(self, names: Sequence[str], alias: str) -> dict[str, str]:
         return {column.name: self.sql.value(column, alias) for column in self.table.columns_named(names)}
 
@@ -92,7 +87,7 @@ class Stage:
     def join(self, aliases: Sequence[str], *conditions: str) -> Join:
         staged = [alias for alias in aliases if alias != TARGET]
         links = [f"{alias}.{NUMBER} = {staged[0]}.{NUMBER}" for alias in staged[1:]]
-        if TARGET in aliases and staged:
+        if TARGET in aliases:
             links.append(self._match(staged[-1]))
         named = (self.target if alias == TARGET else alias for alias in aliases)
         return Join(
@@ -164,20 +159,17 @@ class Stage:
             yield self.mark(NOW, "0", STATES, f"{AFTER} > 0")
             yield self.mark(NOW, f"nullif({LIVE}.{COPY}, {AFTER})", CHANGED_SINCE)
         else:
-            exists = f"CASE WHEN {self.is_null(self.key[0], self.target)} THEN 0 ELSE 1 END"
-            values, into = (
-                ", ".join([exists, *self.values(names, self.target).values()]),
-                [NUMBER, COPY, *names],
-            )
+            values, into = ", ".join(self.values(names, self.target).values()), [NUMBER, COPY, *names]
             if change.updated or change.inserted:
+                exists = f"CASE WHEN {self.same(self.key, self.target, NEW)} THEN 1 ELSE 0 END"
                 changed = (
-                    f"SELECT {NEW}.{NUMBER}, {values}\n  FROM {self.names[NEW]} {NEW}"
+                    f"SELECT {NEW}.{NUMBER}, {exists}, {values}\n  FROM {self.names[NEW]} {NEW}"
                     f" LEFT JOIN {self.names[self.target]} {self.target} ON {self._match(NEW)}"
                     f"\n  WHERE {self.differ(names, self.target, NEW)}{sql.exclusive_lock}"
                 )
                 yield sql.insert(self.names[LIVE], into, changed)
             if change.deleted:
-                reused = self.select(f"{OLD}.{NUMBER}, {values}", OLD_IN_TARGET, WAS_DELETED)
+                reused = self.select(f"{OLD}.{NUMBER}, 1, {values}", OLD_IN_TARGET, WAS_DELETED)
                 yield sql.insert(self.names[LIVE], into, reused)
             yield self.mark(NOW, f"{LIVE}.{COPY}", CHANGED_SINCE)
         yield from sql.analyze(self.names[STATE], self.names[LIVE])

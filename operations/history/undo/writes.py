@@ -23,10 +23,7 @@ class Writes:
     def __init__(self, decider: Decider, additions: Additions) -> None:
         self._decider, self._stage, self._sql = decider, decider.stage, decider.stage.sql
         self._change, self._assigned = decider.plan.change, decider.plan.assigned
-        self._hidden = {
-            name: additions.hidden.get((self._change.name, name), name) for name in self._change.lost
-        }
-        self._defaulted = [name for name in self._hidden if (self._change.name, name) in additions.defaulted]
+        self._hidden = additions.hidden
 
     def merging(self) -> Iterator[str]:
         """Put the later values of merged rows among the old ones, so that one UPDATE writes all rows."""
@@ -36,20 +33,10 @@ class Writes:
             yield self._sql.update(OLD, stage.values([name], LIVE), join)
 
     def filling(self) -> Iterator[str]:
-        if self._hidden:
-            values = {
-                self._hidden[name]: value
-                for name, value in self._stage.values(self._change.lost, OLD).items()
-            }
+        """Give the dropped columns their old values. Other rows keep the default."""
+        if old := self._stage.values(self._change.lost, OLD):
+            values = {self._hidden.get((self._change.name, name), name): old[name] for name in old}
             yield self._assign(values, rows.OLD_IN_TARGET, self._decider.gets_values)
-
-    def defaulting(self) -> Iterator[str]:
-        """Give all rows without a value the default, and then let those that were NULL be so again."""
-        stage, gets_values = self._stage, self._decider.gets_values
-        for name in self._defaulted:
-            hidden = self._hidden[name]
-            yield self._assign({hidden: "DEFAULT"}, rows.WHOLE_TARGET, stage.is_null(hidden, stage.target))
-            yield self._assign({hidden: "NULL"}, rows.OLD_IN_TARGET, gets_values, stage.is_null(name, OLD))
 
     def writing(self, step: Step, cascading: dict[str, ForeignKey]) -> list[str]:
         """Return the write, after what must precede it. `cascading` has the keys whose cascades nothing counts."""
@@ -72,7 +59,9 @@ class Writes:
             if changed := sorted(self._change.columns.intersection(key.parent.columns)):
                 join = stage.join(rows.OLD_IN_TARGET, *conditions, stage.differ(changed, stage.target, OLD))
                 guards.append(self._refusing_cascade(alias, key, join))
-        return [*guards, self._assign(stage.values(self._assigned, OLD), rows.OLD_IN_TARGET, *conditions)]
+        # A column that has returned may have ON UPDATE too.
+        values = stage.values(self._change.lost, stage.target) | stage.values(self._assigned, OLD)
+        return [*guards, self._assign(values, rows.OLD_IN_TARGET, *conditions)]
 
     def _refusing_cascade(self, alias: str, key: ForeignKey, parents: Join) -> str:
         stage, sql = self._stage, self._sql

@@ -4,18 +4,19 @@ The graph comes from `pg_depend` of the old state, so it also has kinds of objec
 """
 
 from collections import defaultdict
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Final, NamedTuple
 
-from operations.history.undo.facts import MISSING_ADVICE, Refused
+from operations.history.undo.dialect import Additions
+from operations.history.undo.facts import MISSING_ADVICE
 from operations.postgres.table_reader import PostgresReader
 
 PG_CLASS: Final = 1259
 _PG_CONSTRAINT: Final = 2606
 _PG_REWRITE: Final = 2618
-PG_NAMESPACE: Final = 2615
+_PG_NAMESPACE: Final = 2615
 _PUBLIC: Final = 2200
-"""The only schema of the user that initdb creates."""
+"""The only schema of the user that initdb creates. pg_dump takes it for granted."""
 
 _TABLE_KINDS: Final = "('r', 'p', 'f')"
 _PART: Final = (
@@ -48,10 +49,6 @@ class Object(NamedTuple):
     oid: int
     part: int = 0
 
-    @property
-    def whole(self) -> "Object":
-        return self._replace(part=0)
-
 
 class Selection(NamedTuple):
     """The objects to create."""
@@ -59,9 +56,6 @@ class Selection(NamedTuple):
     objects: set[Object]
     of_columns: set[Object]
     """Those of them that depend on a dropped column."""
-    described: list[str]
-    """Descriptions of those that do not go without saying, as the indexes of a restored table do."""
-    notices: list[str]
 
 
 def _names(reader: PostgresReader) -> dict[Object, tuple[str, str]]:
@@ -98,66 +92,47 @@ def _closure(start: Iterable[Object], neighbours: Callable[[Object], Iterable[Ob
 
 
 def select_objects(
-    old: PostgresReader,
-    new: PostgresReader,
-    live: PostgresReader,
+    script: Additions,
+    states: Sequence[PostgresReader],
     tables: Collection[int],
     columns: Collection[Object],
-    dropped_schemas: Collection[int],
+    dropped_schemas: Collection[str],
 ) -> Selection:
-    """Raises Refused if a table's own object cannot return."""
-    graph, names, obstacles = _Graph(old), _names(old), []
-    at_end, present = _names(new), set(_names(live).values())
-    kept = set(at_end.values())
-    seeds = {each for each in names if each.catalog == PG_CLASS and each.oid in tables} | set(columns)
+    """Choose the objects, and report them and their obstacles in the script. `states` are old, new and live."""
+    graph, (names, at_end, now) = _Graph(states[0]), map(_names, states)
+    kept, present = set(at_end.values()), set(now.values())
+    seeds = {found for found in names if found.catalog == PG_CLASS and found.oid in tables} | set(columns)
 
-    def described(each: Object) -> str:
-        return "the {} {}".format(*names[each])
+    def described(found: Object) -> str:
+        return "the {} {}".format(*names[found])
 
-    def usable(found: Iterable[Object]) -> list[Object]:
+    def usable(objects: set[Object]) -> set[Object]:
         """Leave out other tables and columns, which would return without their values."""
-        return [it for it in found if it in seeds or (it in names and names[it][0] not in _WITH_ROWS)]
+        return {
+            found for found in objects & names.keys() if found in seeds or names[found][0] not in _WITH_ROWS
+        }
 
-    own = _closure(seeds, lambda it: usable(graph.parts[it]))
+    own = _closure(seeds, lambda found: usable(graph.parts[found]))
     # No catalog says what the body of a function uses, so a dropped schema returns with all that it had.
-    schemas = {it for each in seeds for it in graph.needs[each] if it.catalog == PG_NAMESPACE} - at_end.keys()
-    schemas |= {Object(PG_NAMESPACE, each) for each in dropped_schemas} & names.keys()
-    removed = _closure(seeds | schemas, lambda it: usable(graph.users[it]))
-    notices, wanted = [], set()
-    for each in sorted(removed):
-        if names[each] not in present:
-            # If the span has replaced the object, it was later work that dropped it.
-            if each in own or names[each] not in kept:
-                wanted.add(each)
-        elif each not in graph.internal and each not in at_end:
-            if each in own and each.catalog in (PG_CLASS, _PG_CONSTRAINT):
-                obstacles.append(
-                    f"{described(each)} cannot return, because its name is in use. Rename the object that has it"
-                )
-            notices.append(f"{described(each)} has been defined again, and stays as it is")
-
-    def missing(each: Object) -> list[Object]:
-        return [it for it in graph.needs[each] if it in names and names[it] not in present]
-
-    needed = _closure(wanted, lambda it: usable(missing(it)))
-    lacking = {each: it for each in needed for it in missing(each) if it not in needed}
-    for each, table in sorted(lacking.items()):
-        for blocked in _closure([each], lambda it: graph.users[it] & needed):
-            if blocked in own:
-                obstacles.append(f"{described(blocked)} needs {described(table)}, {MISSING_ADVICE}")
-            if blocked in wanted and blocked not in graph.internal:
-                notices.append(f"{described(blocked)} does not return, because it needs {described(table)}")
-            wanted.discard(blocked)
-    if obstacles:
-        raise Refused(obstacles)
-    objects = _closure(wanted, lambda it: usable(missing(it)))
-    # A domain that is needed returns with its constraints.
-    objects |= {
-        part
-        for each in objects - removed
-        for part in usable(graph.parts[each])
-        if names[part] not in present and set(missing(part)) <= objects
-    }
-    implied = _closure(seeds & objects, graph.parts.__getitem__) | graph.internal
-    listed = sorted(map(described, objects - implied))
-    return Selection(objects, _closure(columns, graph.users.__getitem__) & objects, listed, notices)
+    schemas = {found for found in names.keys() - at_end.keys() if found.catalog == _PG_NAMESPACE}
+    schemas = {found for found in schemas if graph.users[found] & seeds or names[found][1] in dropped_schemas}
+    removed = _closure(seeds | schemas, lambda found: usable(graph.users[found]))
+    absent = {found for found in names if names[found] not in present}
+    # If the span has replaced the object, it was later work that dropped it.
+    wanted = {found for found in removed & absent if found in own or names[found] not in kept}
+    for found in sorted(removed - absent - schemas - graph.internal - at_end.keys()):
+        if found in own and found.catalog in (PG_CLASS, _PG_CONSTRAINT):
+            script.obstacles.append(f"{described(found)} cannot return: rename the object that has its name")
+        script.notices.append(f"{described(found)} has been defined again, and stays as it is")
+    renamed = {found for found in names.keys() & now.keys() if now[found] != names[found]}
+    for needed in sorted((renamed | (absent - usable(absent))) - own):
+        blocked = _closure([needed], graph.users.__getitem__)
+        for found in sorted(blocked & own - graph.internal):
+            script.obstacles.append(f"{described(found)} needs {described(needed)}, {MISSING_ADVICE}")
+        wanted -= blocked
+    objects = _closure(wanted, lambda found: usable(graph.needs[found] & absent))
+    if Object(_PG_NAMESPACE, _PUBLIC) in objects:
+        script.obstacles.append("the schema public is gone, with its privileges. Run: CREATE SCHEMA public")
+    implied = _closure(seeds, graph.parts.__getitem__) | graph.internal
+    script.restored += sorted(map(described, objects - implied))
+    return Selection(objects, _closure(columns, graph.users.__getitem__) & objects)

@@ -11,9 +11,10 @@ from cluster.errors import CommandFailed
 from operations.comparison.text import printable, summary_lines
 from operations.history.past import Past
 from operations.history.sides import Chosen
+from operations.history.undo.conflicts import Conflicts
 from operations.history.undo.facts import UndoOptions
 from operations.history.undo.operation import UndoReport, prepared_undo
-from operations.history.undo.run import ChangedAgain, Conflicts
+from operations.history.undo.run import ChangedAgain
 from operations.text import counted
 from sixfold.display.output import console, print_lines, text_output
 from sixfold.display.progress import ProgressLine

@@ -39,7 +39,7 @@ UPDATE `s`.`sixfold_undo_1_old_row` old_row STRAIGHT_JOIN `s`.`sixfold_undo_1_ne
   WHERE new_row.sixfold_row = old_row.sixfold_row AND state.sixfold_row = old_row.sixfold_row AND NOT (NOT TRUE);
 SET autocommit = 0;
 LOCK TABLES `s`.`users` WRITE, `s`.`orders` WRITE, `s`.`users` sixfold_table_1 WRITE, `s`.`orders` sixfold_child_0 WRITE;
-INSERT INTO `s`.`sixfold_undo_1_live_row` (`sixfold_row`, `sixfold_copy`, `id`, `name`) SELECT new_row.sixfold_row, CASE WHEN (sixfold_table_1.`id` <=> NULL) THEN 0 ELSE 1 END, sixfold_table_1.`id`, sixfold_table_1.`name`
+INSERT INTO `s`.`sixfold_undo_1_live_row` (`sixfold_row`, `sixfold_copy`, `id`, `name`) SELECT new_row.sixfold_row, CASE WHEN (sixfold_table_1.`id` <=> new_row.`id`) THEN 1 ELSE 0 END, sixfold_table_1.`id`, sixfold_table_1.`name`
   FROM `s`.`sixfold_undo_1_new_row` new_row LEFT JOIN `s`.`users` sixfold_table_1 ON sixfold_table_1.`id` = new_row.`id` AND (sixfold_table_1.`id` <=> new_row.`id`)
   WHERE NOT (sixfold_table_1.`id` <=> new_row.`id` AND CONVERT(sixfold_table_1.`name` USING binary) <=> CONVERT(new_row.`name` USING binary)) FOR UPDATE;
 UPDATE `s`.`sixfold_undo_1_live_row` live_row STRAIGHT_JOIN `s`.`sixfold_undo_1_state` state
@@ -56,23 +56,15 @@ SET sql_notes = coalesce((SELECT 'a row of s.users has changed since'
   FROM `s`.`sixfold_undo_1_state` state
   WHERE sixfold_conflict = 1 LIMIT 1), 'ON');
 SET NAMES utf8mb4, sql_mode = 'ALLOW_INVALID_DATES,NO_AUTO_VALUE_ON_ZERO,STRICT_ALL_TABLES';
-ALTER TABLE `s`.`users` ADD `sixfold_undo_013f5440` int NULL INVISIBLE AFTER `name`;
-ALTER TABLE `s`.`users` MODIFY `sixfold_undo_013f5440` int NULL DEFAULT '18' INVISIBLE;
+ALTER TABLE `s`.`users` ADD `sixfold_undo_013f5440` int NULL DEFAULT '18' INVISIBLE AFTER `name`;
 UPDATE `s`.`sixfold_undo_1_state` state STRAIGHT_JOIN `s`.`sixfold_undo_1_old_row` old_row STRAIGHT_JOIN `s`.`users` sixfold_table_1
   SET sixfold_table_1.`sixfold_undo_013f5440` = old_row.`age`
   WHERE old_row.sixfold_row = state.sixfold_row AND sixfold_table_1.`id` = old_row.`id` AND (sixfold_table_1.`id` <=> old_row.`id`) AND (sixfold_before = sixfold_after AND (sixfold_now IS NULL OR TRUE));
-UPDATE `s`.`users` sixfold_table_1
-  SET sixfold_table_1.`sixfold_undo_013f5440` = DEFAULT
-  WHERE (sixfold_table_1.`sixfold_undo_013f5440` <=> NULL);
-UPDATE `s`.`sixfold_undo_1_state` state STRAIGHT_JOIN `s`.`sixfold_undo_1_old_row` old_row STRAIGHT_JOIN `s`.`users` sixfold_table_1
-  SET sixfold_table_1.`sixfold_undo_013f5440` = NULL
-  WHERE old_row.sixfold_row = state.sixfold_row AND sixfold_table_1.`id` = old_row.`id` AND (sixfold_table_1.`id` <=> old_row.`id`) AND (sixfold_before = sixfold_after AND (sixfold_now IS NULL OR TRUE)) AND (old_row.`age` <=> NULL);
 ALTER TABLE `s`.`users` CHANGE `sixfold_undo_013f5440` `age` int NOT NULL DEFAULT '18';
 SET NAMES utf8mb4, sql_mode = 'ALLOW_INVALID_DATES,NO_AUTO_VALUE_ON_ZERO';
-SET sql_notes = coalesce((SELECT CASE WHEN NOT (sixfold_table_1.`age` <=> old_row.`age`) THEN 'the column age of s.users would not get the old values' END
+SET sql_notes = coalesce((SELECT 'values of s.users cannot be written exactly'
   FROM `s`.`sixfold_undo_1_state` state STRAIGHT_JOIN `s`.`sixfold_undo_1_old_row` old_row STRAIGHT_JOIN `s`.`users` sixfold_table_1
-  WHERE old_row.sixfold_row = state.sixfold_row AND sixfold_table_1.`id` = old_row.`id` AND (sixfold_table_1.`id` <=> old_row.`id`) AND sixfold_before = sixfold_after AND sixfold_now IS NULL AND TRUE AND NOT (sixfold_table_1.`age` <=> old_row.`age`) LIMIT 1 FOR UPDATE), 'ON');
-SET sql_notes = coalesce((SELECT concat(name, CASE WHEN hash IS NULL THEN ' would be missing or invalid' ELSE ' would differ from the old one' END) FROM (...) IS NOT NULL OR name IN ('the NOT NULL constraint of age of s.users', 'the column age of s.users') LIMIT 1), 'ON');
+  WHERE old_row.sixfold_row = state.sixfold_row AND sixfold_table_1.`id` = old_row.`id` AND (sixfold_table_1.`id` <=> old_row.`id`) AND sixfold_before = sixfold_after AND sixfold_now IS NULL AND NOT (sixfold_table_1.`age` <=> old_row.`age`) LIMIT 1 FOR UPDATE), 'ON');
 SELECT 's.users' AS merged, live_row.`id`
   FROM `s`.`sixfold_undo_1_live_row` live_row STRAIGHT_JOIN `s`.`sixfold_undo_1_state` state
   WHERE state.sixfold_row = live_row.sixfold_row AND (sixfold_before = sixfold_after AND sixfold_now = 1 AND (sixfold_before = sixfold_after AND (sixfold_now IS NULL OR TRUE)));

@@ -48,7 +48,7 @@ DECLARE problem text; BEGIN
     PERFORM pg_sleep(0.1);
   END; END LOOP;
 END $undo$;
-INSERT INTO pg_temp.sixfold_undo_1_live_row ("sixfold_row", "sixfold_copy", "id", "name") OVERRIDING SYSTEM VALUE SELECT new_row.sixfold_row, CASE WHEN (num_nulls(sixfold_table_1."id") = 1) THEN 0 ELSE 1 END, sixfold_table_1."id", sixfold_table_1."name"
+INSERT INTO pg_temp.sixfold_undo_1_live_row ("sixfold_row", "sixfold_copy", "id", "name") OVERRIDING SYSTEM VALUE SELECT new_row.sixfold_row, CASE WHEN (record_image_eq(ROW(sixfold_table_1."id"), ROW(new_row."id")) OR ROW(sixfold_table_1."id")::text = ROW(new_row."id")::text) THEN 1 ELSE 0 END, sixfold_table_1."id", sixfold_table_1."name"
   FROM pg_temp.sixfold_undo_1_new_row new_row LEFT JOIN ONLY "s"."users" sixfold_table_1 ON sixfold_table_1."id" = new_row."id" AND (record_image_eq(ROW(sixfold_table_1."id"), ROW(new_row."id")) OR ROW(sixfold_table_1."id")::text = ROW(new_row."id")::text)
   WHERE NOT (record_image_eq(ROW(sixfold_table_1."id", sixfold_table_1."name"), ROW(new_row."id", new_row."name")) OR ROW(sixfold_table_1."id", sixfold_table_1."name")::text = ROW(new_row."id", new_row."name")::text);
 UPDATE pg_temp.sixfold_undo_1_state state SET "sixfold_now" = live_row.sixfold_copy
@@ -73,28 +73,18 @@ DECLARE problem text; BEGIN
   LOOP RAISE USING MESSAGE = problem; END LOOP;
 END $undo$;
 SET LOCAL TimeZone TO DEFAULT; SELECT pg_catalog.set_config('search_path', pg_catalog.concat_ws(', ', 'pg_catalog', nullif(reset_val, '')), true) FROM pg_catalog.pg_settings WHERE name = 'search_path';
-ALTER TABLE s.users ADD COLUMN IF NOT EXISTS age integer;
+ALTER TABLE s.users ADD COLUMN age integer DEFAULT 18;
 UPDATE ONLY "s"."users" sixfold_table_1 SET "age" = old_row."age"
   FROM pg_temp.sixfold_undo_1_state state, pg_temp.sixfold_undo_1_old_row old_row
   WHERE old_row.sixfold_row = state.sixfold_row AND sixfold_table_1."id" = old_row."id" AND (record_image_eq(ROW(sixfold_table_1."id"), ROW(old_row."id")) OR ROW(sixfold_table_1."id")::text = ROW(old_row."id")::text) AND (sixfold_before = sixfold_after AND (sixfold_now IS NULL OR TRUE));
-ALTER TABLE ONLY s.users ALTER age SET DEFAULT 18;
-UPDATE ONLY "s"."users" sixfold_table_1 SET "age" = DEFAULT
-  WHERE (num_nulls(sixfold_table_1."age") = 1);
-UPDATE ONLY "s"."users" sixfold_table_1 SET "age" = NULL
-  FROM pg_temp.sixfold_undo_1_state state, pg_temp.sixfold_undo_1_old_row old_row
-  WHERE old_row.sixfold_row = state.sixfold_row AND sixfold_table_1."id" = old_row."id" AND (record_image_eq(ROW(sixfold_table_1."id"), ROW(old_row."id")) OR ROW(sixfold_table_1."id")::text = ROW(old_row."id")::text) AND (sixfold_before = sixfold_after AND (sixfold_now IS NULL OR TRUE)) AND (num_nulls(old_row."age") = 1);
 ALTER TABLE s.users ALTER age SET NOT NULL;
+ALTER TABLE ONLY s.users ALTER age SET DEFAULT 18;
 SET LOCAL client_encoding = 'UTF8'; SET LOCAL standard_conforming_strings = on; SET LOCAL search_path = pg_catalog, pg_temp; SET LOCAL quote_all_identifiers = off; SET LOCAL DateStyle = 'ISO, YMD'; SET LOCAL IntervalStyle = postgres; SET LOCAL TimeZone = 'UTC'; SET LOCAL extra_float_digits = 3; SET LOCAL bytea_output = hex; SET LOCAL lc_monetary = 'C'; SET LOCAL xmloption = content; SET LOCAL array_nulls = on; SET LOCAL row_security = off; SET LOCAL jit = off;
 DO $undo$ #variable_conflict use_column
 DECLARE problem text; BEGIN
-  FOR problem IN SELECT CASE WHEN NOT (record_image_eq(ROW(sixfold_table_1."age"), ROW(old_row."age")) OR ROW(sixfold_table_1."age")::text = ROW(old_row."age")::text) THEN 'the column age of s.users would not get the old values' END
+  FOR problem IN SELECT 'values of s.users cannot be written exactly'
   FROM pg_temp.sixfold_undo_1_state state CROSS JOIN pg_temp.sixfold_undo_1_old_row old_row CROSS JOIN ONLY "s"."users" sixfold_table_1
-  WHERE old_row.sixfold_row = state.sixfold_row AND sixfold_table_1."id" = old_row."id" AND (record_image_eq(ROW(sixfold_table_1."id"), ROW(old_row."id")) OR ROW(sixfold_table_1."id")::text = ROW(old_row."id")::text) AND sixfold_before = sixfold_after AND sixfold_now IS NULL AND TRUE AND NOT (record_image_eq(ROW(sixfold_table_1."age"), ROW(old_row."age")) OR ROW(sixfold_table_1."age")::text = ROW(old_row."age")::text)
-  LOOP RAISE USING MESSAGE = problem; END LOOP;
-END $undo$;
-DO $undo$ #variable_conflict use_column
-DECLARE problem text; BEGIN
-  FOR problem IN SELECT concat(name, CASE WHEN hash IS NULL THEN ' would be missing or invalid' ELSE ' would differ from the old one' END) FROM (...) IS NOT NULL OR name IN ('the NOT NULL constraint of age of s.users', 'the column age of s.users', 'the default value for s.users.age')
+  WHERE old_row.sixfold_row = state.sixfold_row AND sixfold_table_1."id" = old_row."id" AND (record_image_eq(ROW(sixfold_table_1."id"), ROW(old_row."id")) OR ROW(sixfold_table_1."id")::text = ROW(old_row."id")::text) AND sixfold_before = sixfold_after AND sixfold_now IS NULL AND NOT (record_image_eq(ROW(sixfold_table_1."age"), ROW(old_row."age")) OR ROW(sixfold_table_1."age")::text = ROW(old_row."age")::text)
   LOOP RAISE USING MESSAGE = problem; END LOOP;
 END $undo$;
 SELECT 's.users' AS merged, live_row."id"

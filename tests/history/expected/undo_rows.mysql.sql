@@ -48,11 +48,8 @@ INSERT INTO `s`.`sixfold_undo_2_new_row` (`sixfold_row`, `sixfold_copy`, `id`, `
   (2, 0, 3, NULL, 18);
 SET NAMES utf8mb4, sql_mode = 'ALLOW_INVALID_DATES,NO_AUTO_VALUE_ON_ZERO';
 SET sql_notes = coalesce((SELECT 'values of s.users cannot be written exactly' FROM (SELECT count(*) copies, coalesce(sum(CAST(CONV(LEFT(SHA2(CONCAT('', CONVERT(QUOTE(CONVERT(CONVERT(CONVERT(`id` USING utf8mb4) USING binary) USING latin1)) USING binary), CONVERT(QUOTE(CONVERT(CONVERT(CONVERT(`name` USING binary) USING binary) USING latin1)) USING binary), CONVERT(QUOTE(CONVERT(CONVERT(CONVERT(`age` USING utf8mb4) USING binary) USING latin1)) USING binary)), 256), 16), 16, 10) AS UNSIGNED)), 0) total FROM `s`.`sixfold_undo_2_new_row`) found WHERE copies <> 2 OR total <> 8220872951048935524 LIMIT 1), 'ON');
-UPDATE `s`.`sixfold_undo_2_old_row` old_row STRAIGHT_JOIN `s`.`sixfold_undo_2_new_row` new_row STRAIGHT_JOIN `s`.`sixfold_undo_2_state` state
-  SET state.`sixfold_writes` = 0
-  WHERE new_row.sixfold_row = old_row.sixfold_row AND state.sixfold_row = old_row.sixfold_row AND NOT (NOT (CONVERT(old_row.`name` USING binary) <=> CONVERT(new_row.`name` USING binary)));
 START TRANSACTION;
-INSERT INTO `s`.`sixfold_undo_1_live_row` (`sixfold_row`, `sixfold_copy`, `id`, `buyer`) SELECT old_row.sixfold_row, CASE WHEN (sixfold_table_1.`id` <=> NULL) THEN 0 ELSE 1 END, sixfold_table_1.`id`, sixfold_table_1.`buyer`
+INSERT INTO `s`.`sixfold_undo_1_live_row` (`sixfold_row`, `sixfold_copy`, `id`, `buyer`) SELECT old_row.sixfold_row, 1, sixfold_table_1.`id`, sixfold_table_1.`buyer`
   FROM `s`.`sixfold_undo_1_state` state STRAIGHT_JOIN `s`.`sixfold_undo_1_old_row` old_row STRAIGHT_JOIN `s`.`orders` sixfold_table_1
   WHERE old_row.sixfold_row = state.sixfold_row AND sixfold_table_1.`id` = old_row.`id` AND (sixfold_table_1.`id` <=> old_row.`id`) AND sixfold_before > sixfold_after FOR UPDATE;
 UPDATE `s`.`sixfold_undo_1_live_row` live_row STRAIGHT_JOIN `s`.`sixfold_undo_1_state` state
@@ -65,10 +62,10 @@ UPDATE `s`.`sixfold_undo_1_live_row` live_row STRAIGHT_JOIN `s`.`sixfold_undo_1_
 UPDATE `s`.`sixfold_undo_1_state` state
   SET state.`sixfold_writes` = 0
   WHERE NOT sixfold_now IS NULL;
-INSERT INTO `s`.`sixfold_undo_2_live_row` (`sixfold_row`, `sixfold_copy`, `id`, `name`, `age`) SELECT new_row.sixfold_row, CASE WHEN (sixfold_table_2.`id` <=> NULL) THEN 0 ELSE 1 END, sixfold_table_2.`id`, sixfold_table_2.`name`, sixfold_table_2.`age`
+INSERT INTO `s`.`sixfold_undo_2_live_row` (`sixfold_row`, `sixfold_copy`, `id`, `name`, `age`) SELECT new_row.sixfold_row, CASE WHEN (sixfold_table_2.`id` <=> new_row.`id`) THEN 1 ELSE 0 END, sixfold_table_2.`id`, sixfold_table_2.`name`, sixfold_table_2.`age`
   FROM `s`.`sixfold_undo_2_new_row` new_row LEFT JOIN `s`.`users` sixfold_table_2 ON sixfold_table_2.`id` = new_row.`id` AND (sixfold_table_2.`id` <=> new_row.`id`)
   WHERE NOT (sixfold_table_2.`id` <=> new_row.`id` AND CONVERT(sixfold_table_2.`name` USING binary) <=> CONVERT(new_row.`name` USING binary) AND sixfold_table_2.`age` <=> new_row.`age`) FOR UPDATE;
-INSERT INTO `s`.`sixfold_undo_2_live_row` (`sixfold_row`, `sixfold_copy`, `id`, `name`, `age`) SELECT old_row.sixfold_row, CASE WHEN (sixfold_table_2.`id` <=> NULL) THEN 0 ELSE 1 END, sixfold_table_2.`id`, sixfold_table_2.`name`, sixfold_table_2.`age`
+INSERT INTO `s`.`sixfold_undo_2_live_row` (`sixfold_row`, `sixfold_copy`, `id`, `name`, `age`) SELECT old_row.sixfold_row, 1, sixfold_table_2.`id`, sixfold_table_2.`name`, sixfold_table_2.`age`
   FROM `s`.`sixfold_undo_2_state` state STRAIGHT_JOIN `s`.`sixfold_undo_2_old_row` old_row STRAIGHT_JOIN `s`.`users` sixfold_table_2
   WHERE old_row.sixfold_row = state.sixfold_row AND sixfold_table_2.`id` = old_row.`id` AND (sixfold_table_2.`id` <=> old_row.`id`) AND sixfold_before > sixfold_after FOR UPDATE;
 UPDATE `s`.`sixfold_undo_2_live_row` live_row STRAIGHT_JOIN `s`.`sixfold_undo_2_state` state
@@ -121,15 +118,15 @@ INSERT INTO `s`.`orders` (`id`, `buyer`) SELECT old_row.`id`, old_row.`buyer`
   FROM `s`.`sixfold_undo_1_state` state STRAIGHT_JOIN `s`.`sixfold_undo_1_old_row` old_row
   WHERE old_row.sixfold_row = state.sixfold_row AND sixfold_writes > 0 AND (sixfold_before < sixfold_after OR old_row.sixfold_copy >= sixfold_after);
 SET NAMES utf8mb4, sql_mode = 'ALLOW_INVALID_DATES,NO_AUTO_VALUE_ON_ZERO';
-SET sql_notes = coalesce((SELECT CASE WHEN NOT (sixfold_table_1.`id` <=> old_row.`id`) THEN 'the column id of s.orders would not get the old values' WHEN NOT (sixfold_table_1.`buyer` <=> old_row.`buyer`) THEN 'the column buyer of s.orders would not get the old values' END
+SET sql_notes = coalesce((SELECT 'values of s.orders cannot be written exactly'
   FROM `s`.`sixfold_undo_1_state` state STRAIGHT_JOIN `s`.`sixfold_undo_1_old_row` old_row STRAIGHT_JOIN `s`.`orders` sixfold_table_1
   WHERE old_row.sixfold_row = state.sixfold_row AND sixfold_table_1.`id` = old_row.`id` AND (sixfold_table_1.`id` <=> old_row.`id`) AND sixfold_before > sixfold_after AND sixfold_writes > 0 AND NOT (sixfold_table_1.`id` <=> old_row.`id` AND sixfold_table_1.`buyer` <=> old_row.`buyer`) LIMIT 1 FOR UPDATE), 'ON');
-SET sql_notes = coalesce((SELECT CASE WHEN NOT (sixfold_table_2.`id` <=> old_row.`id`) THEN 'the column id of s.users would not get the old values' WHEN NOT (CONVERT(sixfold_table_2.`name` USING binary) <=> CONVERT(old_row.`name` USING binary)) THEN 'the column name of s.users would not get the old values' WHEN NOT (sixfold_table_2.`age` <=> old_row.`age`) THEN 'the column age of s.users would not get the old values' END
+SET sql_notes = coalesce((SELECT 'values of s.users cannot be written exactly'
   FROM `s`.`sixfold_undo_2_state` state STRAIGHT_JOIN `s`.`sixfold_undo_2_old_row` old_row STRAIGHT_JOIN `s`.`users` sixfold_table_2
   WHERE old_row.sixfold_row = state.sixfold_row AND sixfold_table_2.`id` = old_row.`id` AND (sixfold_table_2.`id` <=> old_row.`id`) AND sixfold_before > sixfold_after AND sixfold_writes > 0 AND NOT (sixfold_table_2.`id` <=> old_row.`id` AND CONVERT(sixfold_table_2.`name` USING binary) <=> CONVERT(old_row.`name` USING binary) AND sixfold_table_2.`age` <=> old_row.`age`) LIMIT 1 FOR UPDATE), 'ON');
-SET sql_notes = coalesce((SELECT CASE WHEN NOT (CONVERT(sixfold_table_2.`name` USING binary) <=> CONVERT(old_row.`name` USING binary)) THEN 'the column name of s.users would not get the old values' END
+SET sql_notes = coalesce((SELECT 'values of s.users cannot be written exactly'
   FROM `s`.`sixfold_undo_2_state` state STRAIGHT_JOIN `s`.`sixfold_undo_2_old_row` old_row STRAIGHT_JOIN `s`.`users` sixfold_table_2
-  WHERE old_row.sixfold_row = state.sixfold_row AND sixfold_table_2.`id` = old_row.`id` AND (sixfold_table_2.`id` <=> old_row.`id`) AND sixfold_before = sixfold_after AND sixfold_now IS NULL AND sixfold_writes > 0 AND NOT (CONVERT(sixfold_table_2.`name` USING binary) <=> CONVERT(old_row.`name` USING binary)) LIMIT 1 FOR UPDATE), 'ON');
+  WHERE old_row.sixfold_row = state.sixfold_row AND sixfold_table_2.`id` = old_row.`id` AND (sixfold_table_2.`id` <=> old_row.`id`) AND sixfold_before = sixfold_after AND sixfold_now IS NULL AND NOT (CONVERT(sixfold_table_2.`name` USING binary) <=> CONVERT(old_row.`name` USING binary)) LIMIT 1 FOR UPDATE), 'ON');
 SELECT 's.users' AS merged, live_row.`id`
   FROM `s`.`sixfold_undo_2_live_row` live_row STRAIGHT_JOIN `s`.`sixfold_undo_2_state` state
   WHERE state.sixfold_row = live_row.sixfold_row AND (sixfold_before = sixfold_after AND sixfold_now = 1 AND sixfold_writes > 0);

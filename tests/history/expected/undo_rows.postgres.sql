@@ -57,9 +57,6 @@ DECLARE problem text; BEGIN
   LOOP RAISE USING MESSAGE = problem; END LOOP;
 END $undo$;
 ANALYZE pg_temp.sixfold_undo_2_new_row;
-UPDATE pg_temp.sixfold_undo_2_state state SET "sixfold_writes" = 0
-  FROM pg_temp.sixfold_undo_2_old_row old_row, pg_temp.sixfold_undo_2_new_row new_row
-  WHERE new_row.sixfold_row = old_row.sixfold_row AND state.sixfold_row = old_row.sixfold_row AND NOT (NOT (record_image_eq(ROW(old_row."name"), ROW(new_row."name")) OR ROW(old_row."name")::text = ROW(new_row."name")::text));
 DO $undo$ #variable_conflict use_column
 DECLARE problem text; BEGIN
   FOR attempt IN 1..17 LOOP BEGIN
@@ -72,7 +69,7 @@ DECLARE problem text; BEGIN
     PERFORM pg_sleep(0.1);
   END; END LOOP;
 END $undo$;
-INSERT INTO pg_temp.sixfold_undo_1_live_row ("sixfold_row", "sixfold_copy", "id", "buyer") OVERRIDING SYSTEM VALUE SELECT old_row.sixfold_row, CASE WHEN (num_nulls(sixfold_table_1."id") = 1) THEN 0 ELSE 1 END, sixfold_table_1."id", sixfold_table_1."buyer"
+INSERT INTO pg_temp.sixfold_undo_1_live_row ("sixfold_row", "sixfold_copy", "id", "buyer") OVERRIDING SYSTEM VALUE SELECT old_row.sixfold_row, 1, sixfold_table_1."id", sixfold_table_1."buyer"
   FROM pg_temp.sixfold_undo_1_state state CROSS JOIN pg_temp.sixfold_undo_1_old_row old_row CROSS JOIN ONLY "s"."orders" sixfold_table_1
   WHERE old_row.sixfold_row = state.sixfold_row AND sixfold_table_1."id" = old_row."id" AND (record_image_eq(ROW(sixfold_table_1."id"), ROW(old_row."id")) OR ROW(sixfold_table_1."id")::text = ROW(old_row."id")::text) AND sixfold_before > sixfold_after;
 UPDATE pg_temp.sixfold_undo_1_state state SET "sixfold_now" = live_row.sixfold_copy
@@ -89,10 +86,10 @@ UPDATE pg_temp.sixfold_undo_1_state state SET "sixfold_conflict" = 1
   WHERE state.sixfold_row = live_row.sixfold_row AND old_row.sixfold_row = live_row.sixfold_row AND sixfold_before > sixfold_after AND NOT (record_image_eq(ROW(live_row."id", live_row."buyer"), ROW(old_row."id", old_row."buyer")) OR ROW(live_row."id", live_row."buyer")::text = ROW(old_row."id", old_row."buyer")::text);
 UPDATE pg_temp.sixfold_undo_1_state state SET "sixfold_writes" = 0
   WHERE NOT sixfold_now IS NULL;
-INSERT INTO pg_temp.sixfold_undo_2_live_row ("sixfold_row", "sixfold_copy", "id", "name", "age") OVERRIDING SYSTEM VALUE SELECT new_row.sixfold_row, CASE WHEN (num_nulls(sixfold_table_2."id") = 1) THEN 0 ELSE 1 END, sixfold_table_2."id", sixfold_table_2."name", sixfold_table_2."age"
+INSERT INTO pg_temp.sixfold_undo_2_live_row ("sixfold_row", "sixfold_copy", "id", "name", "age") OVERRIDING SYSTEM VALUE SELECT new_row.sixfold_row, CASE WHEN (record_image_eq(ROW(sixfold_table_2."id"), ROW(new_row."id")) OR ROW(sixfold_table_2."id")::text = ROW(new_row."id")::text) THEN 1 ELSE 0 END, sixfold_table_2."id", sixfold_table_2."name", sixfold_table_2."age"
   FROM pg_temp.sixfold_undo_2_new_row new_row LEFT JOIN ONLY "s"."users" sixfold_table_2 ON sixfold_table_2."id" = new_row."id" AND (record_image_eq(ROW(sixfold_table_2."id"), ROW(new_row."id")) OR ROW(sixfold_table_2."id")::text = ROW(new_row."id")::text)
   WHERE NOT (record_image_eq(ROW(sixfold_table_2."id", sixfold_table_2."name", sixfold_table_2."age"), ROW(new_row."id", new_row."name", new_row."age")) OR ROW(sixfold_table_2."id", sixfold_table_2."name", sixfold_table_2."age")::text = ROW(new_row."id", new_row."name", new_row."age")::text);
-INSERT INTO pg_temp.sixfold_undo_2_live_row ("sixfold_row", "sixfold_copy", "id", "name", "age") OVERRIDING SYSTEM VALUE SELECT old_row.sixfold_row, CASE WHEN (num_nulls(sixfold_table_2."id") = 1) THEN 0 ELSE 1 END, sixfold_table_2."id", sixfold_table_2."name", sixfold_table_2."age"
+INSERT INTO pg_temp.sixfold_undo_2_live_row ("sixfold_row", "sixfold_copy", "id", "name", "age") OVERRIDING SYSTEM VALUE SELECT old_row.sixfold_row, 1, sixfold_table_2."id", sixfold_table_2."name", sixfold_table_2."age"
   FROM pg_temp.sixfold_undo_2_state state CROSS JOIN pg_temp.sixfold_undo_2_old_row old_row CROSS JOIN ONLY "s"."users" sixfold_table_2
   WHERE old_row.sixfold_row = state.sixfold_row AND sixfold_table_2."id" = old_row."id" AND (record_image_eq(ROW(sixfold_table_2."id"), ROW(old_row."id")) OR ROW(sixfold_table_2."id")::text = ROW(old_row."id")::text) AND sixfold_before > sixfold_after;
 UPDATE pg_temp.sixfold_undo_2_state state SET "sixfold_now" = live_row.sixfold_copy
@@ -182,23 +179,23 @@ END $undo$;
 SET LOCAL client_encoding = 'UTF8'; SET LOCAL standard_conforming_strings = on; SET LOCAL search_path = pg_catalog, pg_temp; SET LOCAL quote_all_identifiers = off; SET LOCAL DateStyle = 'ISO, YMD'; SET LOCAL IntervalStyle = postgres; SET LOCAL TimeZone = 'UTC'; SET LOCAL extra_float_digits = 3; SET LOCAL bytea_output = hex; SET LOCAL lc_monetary = 'C'; SET LOCAL xmloption = content; SET LOCAL array_nulls = on; SET LOCAL row_security = off; SET LOCAL jit = off;
 DO $undo$ #variable_conflict use_column
 DECLARE problem text; BEGIN
-  FOR problem IN SELECT CASE WHEN NOT (record_image_eq(ROW(sixfold_table_1."id"), ROW(old_row."id")) OR ROW(sixfold_table_1."id")::text = ROW(old_row."id")::text) THEN 'the column id of s.orders would not get the old values' WHEN NOT (record_image_eq(ROW(sixfold_table_1."buyer"), ROW(old_row."buyer")) OR ROW(sixfold_table_1."buyer")::text = ROW(old_row."buyer")::text) THEN 'the column buyer of s.orders would not get the old values' END
+  FOR problem IN SELECT 'values of s.orders cannot be written exactly'
   FROM pg_temp.sixfold_undo_1_state state CROSS JOIN pg_temp.sixfold_undo_1_old_row old_row CROSS JOIN ONLY "s"."orders" sixfold_table_1
   WHERE old_row.sixfold_row = state.sixfold_row AND sixfold_table_1."id" = old_row."id" AND (record_image_eq(ROW(sixfold_table_1."id"), ROW(old_row."id")) OR ROW(sixfold_table_1."id")::text = ROW(old_row."id")::text) AND sixfold_before > sixfold_after AND sixfold_writes > 0 AND NOT (record_image_eq(ROW(sixfold_table_1."id", sixfold_table_1."buyer"), ROW(old_row."id", old_row."buyer")) OR ROW(sixfold_table_1."id", sixfold_table_1."buyer")::text = ROW(old_row."id", old_row."buyer")::text)
   LOOP RAISE USING MESSAGE = problem; END LOOP;
 END $undo$;
 DO $undo$ #variable_conflict use_column
 DECLARE problem text; BEGIN
-  FOR problem IN SELECT CASE WHEN NOT (record_image_eq(ROW(sixfold_table_2."id"), ROW(old_row."id")) OR ROW(sixfold_table_2."id")::text = ROW(old_row."id")::text) THEN 'the column id of s.users would not get the old values' WHEN NOT (record_image_eq(ROW(sixfold_table_2."name"), ROW(old_row."name")) OR ROW(sixfold_table_2."name")::text = ROW(old_row."name")::text) THEN 'the column name of s.users would not get the old values' WHEN NOT (record_image_eq(ROW(sixfold_table_2."age"), ROW(old_row."age")) OR ROW(sixfold_table_2."age")::text = ROW(old_row."age")::text) THEN 'the column age of s.users would not get the old values' END
+  FOR problem IN SELECT 'values of s.users cannot be written exactly'
   FROM pg_temp.sixfold_undo_2_state state CROSS JOIN pg_temp.sixfold_undo_2_old_row old_row CROSS JOIN ONLY "s"."users" sixfold_table_2
   WHERE old_row.sixfold_row = state.sixfold_row AND sixfold_table_2."id" = old_row."id" AND (record_image_eq(ROW(sixfold_table_2."id"), ROW(old_row."id")) OR ROW(sixfold_table_2."id")::text = ROW(old_row."id")::text) AND sixfold_before > sixfold_after AND sixfold_writes > 0 AND NOT (record_image_eq(ROW(sixfold_table_2."id", sixfold_table_2."name", sixfold_table_2."age"), ROW(old_row."id", old_row."name", old_row."age")) OR ROW(sixfold_table_2."id", sixfold_table_2."name", sixfold_table_2."age")::text = ROW(old_row."id", old_row."name", old_row."age")::text)
   LOOP RAISE USING MESSAGE = problem; END LOOP;
 END $undo$;
 DO $undo$ #variable_conflict use_column
 DECLARE problem text; BEGIN
-  FOR problem IN SELECT CASE WHEN NOT (record_image_eq(ROW(sixfold_table_2."name"), ROW(old_row."name")) OR ROW(sixfold_table_2."name")::text = ROW(old_row."name")::text) THEN 'the column name of s.users would not get the old values' END
+  FOR problem IN SELECT 'values of s.users cannot be written exactly'
   FROM pg_temp.sixfold_undo_2_state state CROSS JOIN pg_temp.sixfold_undo_2_old_row old_row CROSS JOIN ONLY "s"."users" sixfold_table_2
-  WHERE old_row.sixfold_row = state.sixfold_row AND sixfold_table_2."id" = old_row."id" AND (record_image_eq(ROW(sixfold_table_2."id"), ROW(old_row."id")) OR ROW(sixfold_table_2."id")::text = ROW(old_row."id")::text) AND sixfold_before = sixfold_after AND sixfold_now IS NULL AND sixfold_writes > 0 AND NOT (record_image_eq(ROW(sixfold_table_2."name"), ROW(old_row."name")) OR ROW(sixfold_table_2."name")::text = ROW(old_row."name")::text)
+  WHERE old_row.sixfold_row = state.sixfold_row AND sixfold_table_2."id" = old_row."id" AND (record_image_eq(ROW(sixfold_table_2."id"), ROW(old_row."id")) OR ROW(sixfold_table_2."id")::text = ROW(old_row."id")::text) AND sixfold_before = sixfold_after AND sixfold_now IS NULL AND NOT (record_image_eq(ROW(sixfold_table_2."name"), ROW(old_row."name")) OR ROW(sixfold_table_2."name")::text = ROW(old_row."name")::text)
   LOOP RAISE USING MESSAGE = problem; END LOOP;
 END $undo$;
 SELECT 's.users' AS merged, live_row."id"

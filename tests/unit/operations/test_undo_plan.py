@@ -6,10 +6,11 @@ import pytest
 
 from cluster.engines.table_name import TableName
 from operations.comparison.tables import Column, ForeignKey, KeyEnd, Table
-from operations.history.undo.facts import Change, Facts, State, TableRules, UndoOptions
+from operations.history.undo import definitions
+from operations.history.undo.facts import Change, Definition, Facts, State, TableRules, UndoOptions
 from operations.history.undo.layouts import NamedLayout, NumberedLayout
 from operations.history.undo.obstacles import is_extension
-from operations.history.undo.plan import Plan, make_plan
+from operations.history.undo.plan import Plan, make_plan, why_not_skipped
 
 
 def _table(name: str, *columns: str) -> Table:
@@ -29,11 +30,13 @@ def _state(tables: dict[int, Table], **numbers: int) -> State:
     )
 
 
+def _facts(*changes: Change, live: State | None = None, keys=()) -> Facts:
+    then = _state(dict(enumerate(change.old for change in changes)))._replace(keys=keys)
+    return Facts(then, then, live or then, True, changes={change.name: change for change in changes})
+
+
 def _plan(*changes: Change, live: State | None = None, keys=(), checks_each_row=True, **options) -> Plan:
-    then = _state(dict(enumerate(change.old for change in changes)))
-    facts = Facts(
-        then, then, live or then, True, changes={change.name: change for change in changes}, keys=keys
-    )
+    facts = _facts(*changes, live=live, keys=keys)
     return make_plan(
         facts, UndoOptions(**options), lambda *parts: ".".join(parts), checks_each_row=checks_each_row
     )
@@ -77,15 +80,42 @@ def test_a_parent_stays_until_its_children_refer_to_the_old_one() -> None:
 
 @pytest.mark.parametrize(
     ("checks_each_row", "steps"),
+    [(True, ["INSERT users team", "LINK users team"]), (False, ["INSERT users"])],
+)
+def test_rows_that_refer_to_each_other_are_linked_afterwards(checks_each_row: bool, steps: list[str]) -> None:
+    change = _change(USERS, deleted=2, rules=TableRules(nullable={"team"}))
+    assert _steps(_plan(change, keys=[_key(USERS, "team", USERS)], checks_each_row=checks_each_row)) == steps
+
+
+def test_a_cycle_begins_with_the_table_whose_rows_return() -> None:
+    changes = _change(TEAMS, updated=1, columns={"owner"}), _change(USERS, deleted=1)
+    keys = [_key(USERS, "team", TEAMS), _key(TEAMS, "owner", USERS)]
+    assert _steps(_plan(*changes, keys=keys)) == ["INSERT users", "UPDATE teams"]
+
+
+@pytest.mark.parametrize(
+    ("users", "orders", "reason"),
     [
-        (True, ["INSERT teams owner", "INSERT users", "LINK teams owner"]),
-        (False, ["INSERT users", "INSERT teams"]),
+        ({"updated": 1}, {"updated": 1, "columns": {"note"}}, ""),
+        ({"deleted": 1, "inserted": 1}, {}, "changed its key"),
+        ({"deleted": 1}, {"deleted": 1}, "foreign key buyer"),
+        ({"updated": 1}, {"updated": 1, "columns": {"buyer"}}, "foreign key buyer"),
     ],
 )
-def test_a_cycle_is_entered_where_a_reference_may_be_null(checks_each_row: bool, steps: list[str]) -> None:
-    changes = _change(USERS, deleted=1), _change(TEAMS, deleted=1, rules=TableRules(nullable={"owner"}))
-    keys = [_key(USERS, "team", TEAMS), _key(TEAMS, "owner", USERS)]
-    assert _steps(_plan(*changes, keys=keys, checks_each_row=checks_each_row)) == steps
+def test_rows_that_may_belong_together_are_not_skipped(users: dict, orders: dict, reason: str) -> None:
+    facts = _facts(_change(USERS, **users), _change(ORDERS, **orders), keys=[BUYER])
+    found = why_not_skipped(facts, USERS.name)
+    assert reason in found and bool(found) == bool(reason)
+    assert why_not_skipped(facts, ORDERS.name) == ""
+
+
+def test_only_what_was_added_to_compared_tables_is_dropped_and_users_go_first() -> None:
+    column = Definition("column", "team", USERS.name, "DROP team")
+    view = Definition("view", "teams", None, "DROP VIEW")
+    renamed = Definition("column", "client", ORDERS.name, "DROP client")
+    after = _state({})._replace(definitions=[column, view, renamed])
+    facts = Facts(_state({}), after, after, True, chosen={USERS.name})
+    assert definitions.dropping_added(facts) == ["DROP VIEW", "DROP team"]
 
 
 def test_only_a_trigger_that_would_fire_is_an_obstacle() -> None:
