@@ -59,18 +59,13 @@ class MysqlCatalog:
 
     def state(self, number: int) -> State:
         reader, owners = self._states[number], self._owners[number]
-        tables, ids, added, versions = (
-            reader.tables(),
-            defaultdict(set),
-            defaultdict(set),
-            Counter[TableName | None](),
-        )
+        ids, added, versions = defaultdict(set), defaultdict(set), Counter[TableName | None]()
         for id, owner in owners.items():
             ids[owner].add(id)
         for id, version, column in reader.query(_ADDED_COLUMNS):
             added[owners.get(id)].add(column)
             versions[owners.get(id)] = max(version, versions[owners.get(id)])
-        layouts = {}
+        tables, layouts = reader.tables(), {}
         for name, table in tables.items():
             types = {column.name: column.type for column in table.columns}
             layouts[name] = NamedLayout(types, frozenset(ids[name]), added[name], versions[name])
@@ -92,13 +87,7 @@ class MysqlCatalog:
             obstacles.append(("ANY", f"{name} cannot roll back, because it is no InnoDB table"))
         flags = query(_FLAGS.format(of_table(name)))
         nullable, automatic = ({row[0] for row in flags if row[at]} for at in (1, 2))
-        fingerprint = self._fingerprint(name)
-        # Unlike the rest of the catalog, the IDs are not read from the snapshot.
-        if {
-            (id, owner) for id, owner in self._owners[2].items() if owner == name
-        } - self._live.storage().items():
-            obstacles.append(("ANY", f"the definition of {name} has changed while this undo was planned"))
-        return TableRules(nullable, automatic, obstacles, fingerprint)
+        return TableRules(nullable, automatic, obstacles, self._fingerprint(name))
 
     def _fingerprint(self, table: TableName) -> tuple[str, str]:
         schema, name = map(quote_text, table)
@@ -109,6 +98,9 @@ class MysqlCatalog:
             "constraint_name, update_rule, delete_rule": "information_schema.referential_constraints"
             f" WHERE unique_constraint_schema = {schema} AND referenced_table_name = {name}",
             "name": f"information_schema.innodb_tables WHERE table_id IN ({ids})",
+            # Unlike innodb_tables, this comes from the snapshot, so it shows a change during the comparison.
+            "space": "information_schema.innodb_tablespaces_brief"
+            f" WHERE substring_index(name, '#p#', 1) = {quote_text('/'.join(table))}",
         }
         sums = (
             f"(SELECT coalesce(sum(crc32(concat_ws(' ', {fields}))), 0) FROM {source})"

@@ -1,5 +1,7 @@
 """An undo of a generated database equals a server without the mistake, although clients write meanwhile."""
 
+import os
+
 import pytest
 
 from tests.exact import undo_seeds
@@ -17,8 +19,9 @@ def subject(request):
         yield opened
 
 
-def test_undo_while_clients_write(subject, history_seed: int) -> None:
+def test_undo_while_clients_write(subject, history_seed: int, monkeypatch) -> None:
     """With `--seeds 100 -rx`, the expected failures are the refusals."""
+    monkeypatch.setenv("SSL_CERT_FILE", os.devnull)  # PyMySQL would parse it for each connection
     refusal = undo_seeds.check_seed(subject, history_seed)
     if refusal and history_seed not in _ACCEPTED:
         pytest.xfail(refusal)

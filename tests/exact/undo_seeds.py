@@ -173,7 +173,10 @@ class _Postgres:
                 f"ALTER TABLE {each.sql} ALTER tag TYPE varchar(30)",
                 f"CREATE INDEX ON {each.sql} (logins)",
             ]
-            choices.append(f"ALTER TABLE {each.sql} ADD added int NOT NULL DEFAULT 7")
+            # Rows that the mistake has replaced would lose an added column, so that is a refusal.
+            is_replaced = kind == "rows" or (kind == "update" and each.shape in ("keyless", "inherited"))
+            if not is_replaced or rng.random() < 0.05:
+                choices.append(f"ALTER TABLE {each.sql} ADD added int NOT NULL DEFAULT 7")
             if each.shape == "partitioned":
                 bounds = "FROM (1000000) TO (2000000)"
                 migration.append(
@@ -280,6 +283,7 @@ class _Mysql:
             each.reset(database.settings, database.create)
         align_table_ids(self._plain, DATABASE)
         setup = [
+            "SET sql_log_bin = 0",
             *database.setup,
             *(f"ALTER TABLE {quoted(each.name)} {_COLUMNS}" for each in database.tables),
         ]
@@ -308,11 +312,10 @@ class _Mysql:
         kind, migration = rng.choice([*mistakes, "rows", "columns"]), []
         self._left = [each for each in tables if (kind, each) != ("table", table)]
         for each in self._left:
-            choices = [
-                "MODIFY tag varchar(30) DEFAULT 'pro'",
-                "ADD KEY (logins)",
-                "ADD added int NOT NULL DEFAULT 7",
-            ]
+            choices = ["MODIFY tag varchar(30) DEFAULT 'pro'", "ADD KEY (logins)"]
+            is_replaced = kind in ("rows", "update") and each.shape in (*self._KEYLESS, "typed key")
+            if not is_replaced or rng.random() < 0.05:
+                choices.append("ADD added int NOT NULL DEFAULT 7")
             migration += [
                 f"ALTER TABLE {quoted(each.name)} {it}" for it in rng.sample(choices, rng.randrange(2))
             ]

@@ -1,5 +1,6 @@
 """A plain server of each engine. Open snapshots stand for the clones that the commands read."""
 
+import os
 from collections.abc import Iterator
 from contextlib import ExitStack
 
@@ -10,6 +11,13 @@ from tests.harness.plain_database import PlainDatabase
 from tests.harness.plain_past import PlainPast
 from tests.harness.plain_servers import plain_server
 from tests.harness.plain_timeline import MysqlTimeline, PostgresTimeline, Timeline
+
+
+@pytest.fixture(autouse=True)
+def _no_authorities(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    """PyMySQL parses the machine's certificates for each connection, which costs more than most statements."""
+    if "mysql" in request.node.name:
+        monkeypatch.setenv("SSL_CERT_FILE", os.devnull)
 
 
 @pytest.fixture(scope="session")

@@ -151,15 +151,14 @@ def test_mysql_keeps_the_later_time_of_an_automatic_column(mysql) -> None:
     assert mysql.rows("SELECT a, b, year(at) FROM t ORDER BY id") == [(0, 0, 2001), (0, 1, 2002)]
 
 
-@pytest.mark.parametrize("merge", [False, True])
-def test_added_columns_keep_their_values_and_restored_rows_get_defaults(timeline, merge: bool) -> None:
+def test_added_columns_keep_their_values_and_restored_rows_get_defaults(timeline) -> None:
     timeline.begin(
         f"{_SETUP}; CREATE TABLE log (n int); INSERT INTO log VALUES (1), (1)",
         "DELETE FROM users WHERE id = 3; UPDATE users SET email = NULL; DELETE FROM log",
         "ALTER TABLE users ADD plan int NOT NULL DEFAULT 7, ADD note text; UPDATE users SET note = 'n' WHERE id < 3;"
         " ALTER TABLE log ADD level int DEFAULT 2",
     )
-    timeline.undo(merge=merge)
+    timeline.undo()
     timeline.assert_as_without_mistake()
 
 

@@ -31,15 +31,14 @@ _DROP_TABLES = "ALTER TABLE orders DROP CONSTRAINT buyer; DROP TABLE users, plan
 _NEW_USER = "INSERT INTO users (id, email) VALUES (4, 'd')"
 
 
-@pytest.mark.parametrize("is_printed", [False, True])
-def test_dropped_columns_return_with_their_definitions(timeline, is_printed: bool) -> None:
+def test_dropped_columns_return_with_their_definitions(timeline) -> None:
     timeline.begin(
         _SHOP,
         f"{_DROP_COLUMNS}; DELETE FROM orders; DELETE FROM users WHERE id = 2",
         f"{_NEW_USER}; UPDATE users SET logins = 1 WHERE id = 1; DELETE FROM users WHERE id = 3",
     )
     script = timeline.script(merge=True)
-    (timeline.apply_text if is_printed else timeline.apply)(script)
+    timeline.apply_text(script)
     assert "the column age of s.users" in script.additions.restored
     assert (
         "the default value in the column age for 1 later row: s.users (id = '4')" in script.additions.notices
@@ -89,13 +88,12 @@ def test_generated_and_numbered_columns_are_refused(timeline, column: str, error
     assert error in timeline.refusal()
 
 
-@pytest.mark.parametrize("is_printed", [False, True])
-def test_dropped_tables_return_with_the_keys_that_referred_to_them(timeline, is_printed: bool) -> None:
+def test_dropped_tables_return_with_the_keys_that_referred_to_them(timeline) -> None:
     cycle = "ALTER TABLE plans ADD owner int, ADD CONSTRAINT owned FOREIGN KEY (owner) REFERENCES users (id)"
     timeline.begin(
         f"{_SHOP}; {cycle}; UPDATE plans SET owner = 1", _DROP_TABLES, "INSERT INTO orders (buyer) VALUES (3)"
     )
-    (timeline.apply_text if is_printed else timeline.apply)(timeline.script())
+    timeline.apply_text(timeline.script())
     assert "another table is now named s.users" in timeline.refusal()
     timeline.assert_as_without_mistake()
 

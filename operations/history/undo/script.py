@@ -105,8 +105,9 @@ class UndoScript:
         tables = {decider.stage.target: decider.stage.table for decider in self.deciders.values()}
         tables |= {alias: Table(key.child.table, ()) for alias, key in self._cascading.items()}
         yield from sql.locking(tables, self.additions.locked)
-        for name, decider in self.deciders.items():
+        for decider in self.deciders.values():
             yield from decider.stage.reading_live()
+        for name, decider in self.deciders.items():  # no definition can change any more
             query, hash = decider.plan.change.rules.fingerprint
             message = sql.text(f"the definition of {name} has changed since this undo was planned")
             yield sql.refuse(f"SELECT {message} WHERE ({query}) <> '{hash}'")

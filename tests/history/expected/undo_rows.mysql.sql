@@ -55,13 +55,6 @@ INSERT INTO `s`.`sixfold_undo_1_live_row` (`sixfold_row`, `sixfold_copy`, `id`, 
 UPDATE `s`.`sixfold_undo_1_live_row` live_row STRAIGHT_JOIN `s`.`sixfold_undo_1_state` state
   SET state.`sixfold_now` = live_row.sixfold_copy
   WHERE state.sixfold_row = live_row.sixfold_row;
-SET sql_notes = coalesce((SELECT 'the definition of s.orders has changed since this undo was planned' WHERE (...) LIMIT 1), 'ON');
-UPDATE `s`.`sixfold_undo_1_live_row` live_row STRAIGHT_JOIN `s`.`sixfold_undo_1_state` state STRAIGHT_JOIN `s`.`sixfold_undo_1_old_row` old_row
-  SET state.`sixfold_conflict` = 1
-  WHERE state.sixfold_row = live_row.sixfold_row AND old_row.sixfold_row = live_row.sixfold_row AND sixfold_before > sixfold_after AND NOT (live_row.`id` <=> old_row.`id` AND live_row.`buyer` <=> old_row.`buyer`);
-UPDATE `s`.`sixfold_undo_1_state` state
-  SET state.`sixfold_writes` = 0
-  WHERE NOT sixfold_now IS NULL;
 INSERT INTO `s`.`sixfold_undo_2_live_row` (`sixfold_row`, `sixfold_copy`, `id`, `name`, `age`) SELECT new_row.sixfold_row, CASE WHEN (sixfold_table_2.`id` <=> new_row.`id`) THEN 1 ELSE 0 END, sixfold_table_2.`id`, sixfold_table_2.`name`, sixfold_table_2.`age`
   FROM `s`.`sixfold_undo_2_new_row` new_row LEFT JOIN `s`.`users` sixfold_table_2 ON sixfold_table_2.`id` = new_row.`id` AND (sixfold_table_2.`id` <=> new_row.`id`)
   WHERE NOT (sixfold_table_2.`id` <=> new_row.`id` AND CONVERT(sixfold_table_2.`name` USING binary) <=> CONVERT(new_row.`name` USING binary) AND sixfold_table_2.`age` <=> new_row.`age`) FOR UPDATE;
@@ -71,6 +64,13 @@ INSERT INTO `s`.`sixfold_undo_2_live_row` (`sixfold_row`, `sixfold_copy`, `id`, 
 UPDATE `s`.`sixfold_undo_2_live_row` live_row STRAIGHT_JOIN `s`.`sixfold_undo_2_state` state
   SET state.`sixfold_now` = live_row.sixfold_copy
   WHERE state.sixfold_row = live_row.sixfold_row;
+SET sql_notes = coalesce((SELECT 'the definition of s.orders has changed since this undo was planned' WHERE (...) LIMIT 1), 'ON');
+UPDATE `s`.`sixfold_undo_1_live_row` live_row STRAIGHT_JOIN `s`.`sixfold_undo_1_state` state STRAIGHT_JOIN `s`.`sixfold_undo_1_old_row` old_row
+  SET state.`sixfold_conflict` = 1
+  WHERE state.sixfold_row = live_row.sixfold_row AND old_row.sixfold_row = live_row.sixfold_row AND sixfold_before > sixfold_after AND NOT (live_row.`id` <=> old_row.`id` AND live_row.`buyer` <=> old_row.`buyer`);
+UPDATE `s`.`sixfold_undo_1_state` state
+  SET state.`sixfold_writes` = 0
+  WHERE NOT sixfold_now IS NULL;
 SET sql_notes = coalesce((SELECT 'the definition of s.users has changed since this undo was planned' WHERE (...) LIMIT 1), 'ON');
 UPDATE `s`.`sixfold_undo_2_live_row` live_row STRAIGHT_JOIN `s`.`sixfold_undo_2_state` state STRAIGHT_JOIN `s`.`sixfold_undo_2_old_row` old_row
   SET state.`sixfold_conflict` = 1

@@ -76,16 +76,6 @@ UPDATE pg_temp.sixfold_undo_1_state state SET "sixfold_now" = live_row.sixfold_c
   FROM pg_temp.sixfold_undo_1_live_row live_row
   WHERE state.sixfold_row = live_row.sixfold_row;
 ANALYZE pg_temp.sixfold_undo_1_state, pg_temp.sixfold_undo_1_live_row;
-DO $undo$ #variable_conflict use_column
-DECLARE problem text; BEGIN
-  FOR problem IN SELECT 'the definition of s.orders has changed since this undo was planned' WHERE (...)
-  LOOP RAISE USING MESSAGE = problem; END LOOP;
-END $undo$;
-UPDATE pg_temp.sixfold_undo_1_state state SET "sixfold_conflict" = 1
-  FROM pg_temp.sixfold_undo_1_live_row live_row, pg_temp.sixfold_undo_1_old_row old_row
-  WHERE state.sixfold_row = live_row.sixfold_row AND old_row.sixfold_row = live_row.sixfold_row AND sixfold_before > sixfold_after AND NOT (record_image_eq(ROW(live_row."id", live_row."buyer"), ROW(old_row."id", old_row."buyer")) OR ROW(live_row."id", live_row."buyer")::text = ROW(old_row."id", old_row."buyer")::text);
-UPDATE pg_temp.sixfold_undo_1_state state SET "sixfold_writes" = 0
-  WHERE NOT sixfold_now IS NULL;
 INSERT INTO pg_temp.sixfold_undo_2_live_row ("sixfold_row", "sixfold_copy", "id", "name", "age") OVERRIDING SYSTEM VALUE SELECT new_row.sixfold_row, CASE WHEN (record_image_eq(ROW(sixfold_table_2."id"), ROW(new_row."id")) OR ROW(sixfold_table_2."id")::text = ROW(new_row."id")::text) THEN 1 ELSE 0 END, sixfold_table_2."id", sixfold_table_2."name", sixfold_table_2."age"
   FROM pg_temp.sixfold_undo_2_new_row new_row LEFT JOIN ONLY "s"."users" sixfold_table_2 ON sixfold_table_2."id" = new_row."id" AND (record_image_eq(ROW(sixfold_table_2."id"), ROW(new_row."id")) OR ROW(sixfold_table_2."id")::text = ROW(new_row."id")::text)
   WHERE NOT (record_image_eq(ROW(sixfold_table_2."id", sixfold_table_2."name", sixfold_table_2."age"), ROW(new_row."id", new_row."name", new_row."age")) OR ROW(sixfold_table_2."id", sixfold_table_2."name", sixfold_table_2."age")::text = ROW(new_row."id", new_row."name", new_row."age")::text);
@@ -96,6 +86,16 @@ UPDATE pg_temp.sixfold_undo_2_state state SET "sixfold_now" = live_row.sixfold_c
   FROM pg_temp.sixfold_undo_2_live_row live_row
   WHERE state.sixfold_row = live_row.sixfold_row;
 ANALYZE pg_temp.sixfold_undo_2_state, pg_temp.sixfold_undo_2_live_row;
+DO $undo$ #variable_conflict use_column
+DECLARE problem text; BEGIN
+  FOR problem IN SELECT 'the definition of s.orders has changed since this undo was planned' WHERE (...)
+  LOOP RAISE USING MESSAGE = problem; END LOOP;
+END $undo$;
+UPDATE pg_temp.sixfold_undo_1_state state SET "sixfold_conflict" = 1
+  FROM pg_temp.sixfold_undo_1_live_row live_row, pg_temp.sixfold_undo_1_old_row old_row
+  WHERE state.sixfold_row = live_row.sixfold_row AND old_row.sixfold_row = live_row.sixfold_row AND sixfold_before > sixfold_after AND NOT (record_image_eq(ROW(live_row."id", live_row."buyer"), ROW(old_row."id", old_row."buyer")) OR ROW(live_row."id", live_row."buyer")::text = ROW(old_row."id", old_row."buyer")::text);
+UPDATE pg_temp.sixfold_undo_1_state state SET "sixfold_writes" = 0
+  WHERE NOT sixfold_now IS NULL;
 DO $undo$ #variable_conflict use_column
 DECLARE problem text; BEGIN
   FOR problem IN SELECT 'the definition of s.users has changed since this undo was planned' WHERE (...)
