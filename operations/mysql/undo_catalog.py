@@ -22,6 +22,8 @@ _DEFINITIONS: Final = (
     "SELECT DISTINCT 'index', table_schema, table_name, index_name FROM information_schema.statistics",
     "SELECT lower(constraint_type), table_schema, table_name, constraint_name FROM information_schema.table_constraints"
     " WHERE constraint_type IN ('CHECK', 'FOREIGN KEY')",
+    "SELECT 'partition', table_schema, table_name, partition_name FROM information_schema.partitions"
+    " WHERE partition_name IS NOT NULL",
     "SELECT 'trigger', trigger_schema, event_object_table, trigger_name FROM information_schema.triggers",
     "SELECT lower(routine_type), routine_schema, '', routine_name FROM information_schema.routines",
     "SELECT 'event', event_schema, '', event_name FROM information_schema.events",
@@ -39,9 +41,9 @@ _TRIGGERS: Final = "information_schema.triggers WHERE event_object_schema = {} A
 
 def _definition(kind: str, schema: str, table: str, name: str) -> Definition:
     owner = TableName(schema, table) if table else None
-    if kind in ("column", "index", "foreign key", "check"):
+    if kind in ("column", "index", "foreign key", "check", "partition"):
         drop = f"ALTER TABLE {quote_name(schema, table)} DROP {kind.upper()} {quote_name(name)}"
-        return Definition(kind, f"{name} of {owner}", owner, drop)
+        return Definition(kind, f"{name} of {owner}", owner, None if kind == "partition" else drop)
     if kind in ("database", "table"):
         return Definition(kind, str(owner or schema), owner, None)
     return Definition(kind, f"{schema}.{name}", owner, f"DROP {kind.upper()} {quote_name(schema, name)}")

@@ -73,7 +73,7 @@ def check_seed(subject, seed):
         subject.run(control, [*migration, *commits])
         subject.compare(control, live, notices)
         if not refusal:
-            subject.load_dump(live, new)
+            subject.load_dump(live, control, new)
     return refusal
 
 
@@ -229,7 +229,7 @@ class _Postgres:
         wrong = postgres_judge.unnamed(postgres_judge.differences(expected, found), notices)
         assert not wrong, wrong
 
-    def load_dump(self, live, spare):
+    def load_dump(self, live, control, spare):
         """The generated functions need the search path that a dump clears."""
         programs, name = POSTGRES.installed / "bin", spare.login.database
         with psycopg.connect(self._url, autocommit=True) as admin:
@@ -353,11 +353,17 @@ class _Mysql:
         expected, found = map(self._observe, (control, live))
         mysql_judge.assert_same(expected, found, "undo")
 
-    def load_dump(self, live, spare):
+    def load_dump(self, live, control, spare):
+        """mysqldump turns characters that Unicode lacks into "?", so such keys collide on both sides."""
+        if errors := self._errors_of_loading(live, spare):
+            assert errors == self._errors_of_loading(control, spare)
+            assert all("Duplicate entry" in error and "?" in error for error in errors), errors
+
+    def _errors_of_loading(self, server, spare):
         """mysqldump cannot print the generated triggers that end with a comment or a semicolon."""
         source, target = (
-            ("--no-defaults", "-h127.0.0.1", f"-P{self._plain[server].port}", "-uroot")
-            for server in (live, spare)
+            ("--no-defaults", "-h127.0.0.1", f"-P{self._plain[side].port}", "-uroot")
+            for side in (server, spare)
         )
         options = (
             "--skip-triggers",
@@ -367,7 +373,11 @@ class _Mysql:
             "--add-drop-database",
         )
         dump = _output(MYSQL.installed / "bin/mysqldump", *source, *options, "--databases", DATABASE)
-        _output(MYSQL.installed / "bin/mysql", *target, input=dump)
+        script = dump.replace(b"SQL_MODE='NO_AUTO", b"SQL_MODE='ALLOW_INVALID_DATES,NO_AUTO")
+        done = subprocess.run(
+            [MYSQL.installed / "bin/mysql", *target, "--force"], input=script, capture_output=True
+        )
+        return re.sub(r" at line \d+", "", done.stderr.decode(errors="replace")).splitlines()
 
     def _observe(self, server):
         with self._plain[server].root() as session:

@@ -100,6 +100,7 @@ class Definition(NamedTuple):
     table: TableName | None
     """The table or the partition that it is, or is a part of."""
     drop: str | None
+    """The statement that drops it. A table or a partition has none, because it may have older rows."""
 
     def __str__(self) -> str:
         return f"the {self.kind} {self.name}"
