@@ -24,6 +24,8 @@ from tests.harness.busy_histories import execute
 from tests.harness.console_http import link_of, send, sign_in
 from tests.harness.real_cluster import Cluster
 
+pytestmark = pytest.mark.usefixtures("shared_deployment")
+
 _only_postgres = pytest.mark.parametrize("deployment", [EngineName.POSTGRES], indirect=True)
 
 _SHOP = [
