@@ -10,15 +10,21 @@ import pytest
 from hypothesis import HealthCheck, settings
 from xdist.scheduler import LoadFileScheduling
 
-pytest_plugins = ["tests.harness.history_seeds", "tests.harness.shared_deployment", "tests.harness.shares"]
+pytest_plugins = [
+    "tests.harness.history_seeds",
+    "tests.harness.shared_deployment",
+    "tests.harness.rotation",
+    "tests.harness.seeds",
+]
 
 _CLIENTS: Final = "tests/clients/"
 _AWS: Final = "tests/aws/"
+_CONSOLE: Final = f"{_AWS}test_console"
 _SLOW_FIRST: Final = tuple(
     f"tests/{name}/" for name in ("testing", "readers", "cluster", "simulation", "exact", "machines")
 )
 _WITH_FAULTS: Final = (
-    "cancelling clones corruption durability fencing file_sizes losing_nodes readers recovery_time"
+    "cancelling clones corruption durability fencing file_sizes isolation losing_nodes readers recovery_time"
 )
 _TOGETHER: Final = (
     (_CLIENTS, "tests/exact/test_postgres", "tests/cluster/test_commands", "tests/cluster/test_scripts"),
@@ -70,7 +76,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
     items.sort(key=place)
     for item in items:
-        if item.get_closest_marker("long"):
+        if item.get_closest_marker("long") or item.get_closest_marker("nightly"):
             own = item.get_closest_marker("timeout")
             item.add_marker(pytest.mark.timeout(max(own.args[0] if own else 0, _LONG_S_MAX)), append=False)
 
@@ -80,7 +86,7 @@ class _GroupScheduling(LoadFileScheduling):
 
     def _split_scope(self, nodeid: str) -> str:
         if nodeid.startswith(_AWS) and "terraform" not in nodeid.partition("::")[0]:
-            return _AWS
+            return _CONSOLE if nodeid.startswith(_CONSOLE) else _AWS
         group = next((each for each in _TOGETHER if nodeid.startswith(each)), None)
         return group[0] if group else super()._split_scope(nodeid)
 

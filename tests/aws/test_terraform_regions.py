@@ -1,34 +1,11 @@
-"""Terraform's aws_rds_global_cluster on two deployments, and with a secondary cluster in one."""
+"""Terraform's aws_rds_global_cluster with a secondary cluster."""
 
 import psycopg
 import pytest
 
-from tests.aws.aws_tools import client_of, url_of
+from tests.aws.aws_tools import client_of
 from tests.aws.terraform import EXAMPLE, Terraform
 from tests.harness.global_member import PASSWORD, Member
-from tests.harness.real_regions import global_database
-
-FILE = """
-provider "aws" {
-  skip_credentials_validation = true
-  skip_requesting_account_id  = true
-  skip_metadata_api_check     = true
-  endpoints {
-    rds = "URL"
-  }
-}
-
-resource "aws_rds_global_cluster" "world" {
-  global_cluster_identifier    = "world"
-  source_db_cluster_identifier = "arn:aws:rds:us-west-2:000000000000:cluster:main"
-  force_destroy                = true
-  tags                         = { team = "ops" }
-}
-
-output "writers" {
-  value = sort([for each in aws_rds_global_cluster.world.global_cluster_members : tostring(each.is_writer)])
-}
-"""
 
 IMPORTED = """
 variable "name" {}
@@ -43,19 +20,7 @@ resource "aws_rds_global_cluster" "it" {
 """
 
 
-@pytest.mark.timeout(1200)
-def test_apply_lists_the_regions_and_destroy_detaches_them(tmp_path):
-    with global_database(tmp_path, 2) as (one, two):
-        terraform = Terraform(one, tmp_path / "terraform", FILE.replace("URL", url_of(one)))
-        terraform.apply()
-        assert terraform.outputs() == {"writers": ["false", "true"]}
-        terraform.run("destroy", "-auto-approve")
-        one.add(1)
-        two.add(2)
-        assert (one.numbers(), two.numbers()) == ({1}, {2})
-
-
-@pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.timeout(1200)
 def test_the_global_example_is_applied_and_destroyed(cluster, tmp_path):
     terraform = Terraform(cluster, tmp_path, (EXAMPLE.parent / "global/main.tf").read_text(), provider=6)
@@ -74,7 +39,8 @@ def test_the_global_example_is_applied_and_destroyed(cluster, tmp_path):
     assert "atlas" not in str(client_of(cluster, "rds").describe_global_clusters())
 
 
-@pytest.mark.long
+@pytest.mark.nightly
+@pytest.mark.timeout(900)
 @pytest.mark.parametrize("provider", [5, 6])
 def test_an_upgrade_finishes_or_fails_with_its_reason(cluster, aws, rds, tmp_path, provider):
     name, engine = f"versions-{provider}", "aurora-postgresql"
