@@ -25,12 +25,14 @@ _SLOW_FIRST: Final = tuple(
 )
 _WITH_FAULTS: Final = (
     "cancelling clones corruption durability fencing file_sizes isolation losing_nodes readers recovery_time"
+    " temporary_tables undo"
 )
 _TOGETHER: Final = (
     (_CLIENTS, "tests/exact/test_postgres", "tests/cluster/test_commands", "tests/cluster/test_scripts"),
     (*(f"tests/cluster/test_{name}.py" for name in _WITH_FAULTS.split()), "tests/capacity/test_gateway.py"),
+    ("tests/history/",),
 )
-"""One process runs the files of each group, so that their shared deployment starts only once."""
+"""One process runs the files of each group, so that their shared deployment or servers start only once."""
 
 _LONG_S_MAX: Final = 900
 """The time limit of a long test, unless it sets a higher one. Its neighbours may take most of the CPU."""
