@@ -11,7 +11,6 @@ from hypothesis import HealthCheck, settings
 from xdist.scheduler import LoadFileScheduling
 
 pytest_plugins = [
-    "tests.harness.history_seeds",
     "tests.harness.shared_deployment",
     "tests.harness.rotation",
     "tests.harness.seeds",
@@ -46,6 +45,10 @@ os.environ.setdefault("SIXFOLD_MEMORY_BYTES", str(2 << 30))
 # On a busy machine any example may be slow, and that is no failure.
 settings.register_profile("untimed", deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("untimed")
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--renew", action="store_true", help="rewrite the files that have the expected SQL")
 
 
 @pytest.hookimpl(wrapper=True)

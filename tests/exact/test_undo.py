@@ -8,7 +8,6 @@ from tests.exact import undo_seeds
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(400)]
 
-SEEDS = (0, 1, 3)
 _ACCEPTED = (0, 1)
 """The other seeds may be refused, depending on what their clients have written."""
 
@@ -19,10 +18,11 @@ def subject(request):
         yield opened
 
 
-def test_undo_while_clients_write(subject, history_seed: int, monkeypatch) -> None:
+@pytest.mark.seeds(2)
+def test_undo_while_clients_write(subject, seed: int, monkeypatch) -> None:
     """With `--seeds 100 -rx`, the expected failures are the refusals."""
     monkeypatch.setenv("SSL_CERT_FILE", os.devnull)  # PyMySQL would parse it for each connection
-    refusal = undo_seeds.check_seed(subject, history_seed)
-    if refusal and history_seed not in _ACCEPTED:
+    refusal = undo_seeds.check_seed(subject, seed)
+    if refusal and seed not in _ACCEPTED:
         pytest.xfail(refusal)
     assert not refusal

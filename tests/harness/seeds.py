@@ -6,6 +6,10 @@
 import pytest
 
 
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--seeds", metavar="N", help="give the random tests N seeds, or those of FIRST-LAST")
+
+
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     if not (marker := metafunc.definition.get_closest_marker("seeds")):
         return

@@ -16,7 +16,6 @@ from tests.harness.waiting import wait_until
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
 
-SEEDS = (7,)
 
 _QUESTION = "SELECT count(*) FROM numbers WHERE id = 1"
 _MISTAKE = "DELETE FROM numbers WHERE id = 1"
@@ -59,9 +58,10 @@ def _changed_rows(past: PlainPast, *transactions: dict) -> tuple[int, ...]:
     return tuple(sum(each[kind] for each in tables) for kind in ("inserted", "updated", "deleted"))
 
 
-def test_undo_equals_a_server_without_the_mistake(server: PlainPast, history_seed: int, request) -> None:
+@pytest.mark.seeds(7, 8)
+def test_undo_equals_a_server_without_the_mistake(server: PlainPast, seed: int, request) -> None:
     plain = request.getfixturevalue(server.name.value).session
-    assert check_undo(server, plain, history_seed)
+    assert check_undo(server, plain, seed)
 
 
 @_only_postgres
