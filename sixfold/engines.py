@@ -50,10 +50,19 @@ class EngineClient(Protocol):
         Rejecting the user or database counts as accepting.
         """
 
-    def run(self, address: str, login: Login, bindir: str, statement: str | None, *, read_only: bool) -> bool:
+    def run(
+        self,
+        address: str,
+        login: Login,
+        bindir: str,
+        statement: str | None,
+        *,
+        read_only: bool,
+        is_chosen: bool,
+    ) -> bool:
         """Run a statement; without one, open a prompt or run a script from standard input.
 
-        Returns False if a statement or the connection failed.
+        `is_chosen` means that the user has named the database. Returns False if a statement or the connection failed.
         """
 
 
@@ -113,12 +122,11 @@ def connection_lines(engine: EngineName, address: str, login: Login, bindir: str
     ]
 
 
-def _machine_connection_lines(status: pb.ClusterStatus, data_dir: DataDirectory) -> list[str]:
+def _machine_connection_lines(status: pb.ClusterStatus, data_dir: DataDirectory, login: Login) -> list[str]:
     """Return connection instructions. Every machine routes the endpoint's port to the writer, so a client
     needs only one reachable machine.
     """
-    engine, login = parse_engine_name(status.engine), login_of(status.instances)
-    port = host_and_port(status.endpoint)[1]
+    engine, port = parse_engine_name(status.engine), host_and_port(status.endpoint)[1]
     addresses = [
         address_at(each.host, port)
         for each in status.machines
@@ -130,13 +138,13 @@ def _machine_connection_lines(status: pb.ClusterStatus, data_dir: DataDirectory)
     return [*lines, f"  The password is in {where}"]
 
 
-def writer_connection_lines(status: pb.ClusterStatus, data_dir: DataDirectory) -> list[str]:
+def writer_connection_lines(
+    status: pb.ClusterStatus, data_dir: DataDirectory, database: str | None = None
+) -> list[str]:
     """How to connect to the writer of this cluster."""
+    login = login_of(status.instances, database)
     if status.machines and status.endpoint:
-        return _machine_connection_lines(status, data_dir)
+        return _machine_connection_lines(status, data_dir, login)
     return connection_lines(
-        parse_engine_name(status.engine),
-        status.endpoint,
-        login_of(status.instances),
-        client_bindir(data_dir, status),
+        parse_engine_name(status.engine), status.endpoint, login, client_bindir(data_dir, status)
     )

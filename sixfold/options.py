@@ -26,11 +26,15 @@ Dir = Annotated[
 ]
 
 
+def is_typed(context: typer.Context, parameter: str) -> bool:
+    """Return whether the value is on the command line, instead of in a variable or a default."""
+    source = context.get_parameter_source(parameter)
+    return source is not None and source.name == "COMMANDLINE"
+
+
 def _unless_dir_is_given(context: typer.Context, address: str | None) -> str | None:
     """Ignore SIXFOLD_CONTROL if --dir is on the command line, and check the addresses."""
-    source = context.get_parameter_source("dir")
-    is_given = source is not None and source.name == "COMMANDLINE"
-    if is_given and address == os.environ.get("SIXFOLD_CONTROL"):
+    if is_typed(context, "dir") and address == os.environ.get("SIXFOLD_CONTROL"):
         return None
     for each in address.split(",") if address else ():
         parse_address(each)
@@ -134,7 +138,12 @@ At = Annotated[
 ]
 
 Database = Annotated[
-    str | None, typer.Option(metavar="NAME", help="The database. Default: the one that `sixfold sql` uses.")
+    str | None,
+    typer.Option(
+        metavar="NAME",
+        envvar="SIXFOLD_DATABASE",
+        help="The database to use, also in URLs. Default: `main`, or another one if the cluster lacks that.",
+    ),
 ]
 
 Tables = Annotated[

@@ -60,11 +60,16 @@ def fetch_for(data_dir: DataDirectory, engine: EngineName, version: str = "") ->
         fetch(engine, Software(version))
 
 
-def login_of(instances: Iterable[pb.Instance]) -> Login:
-    """Return the user and database to connect with. Users may have renamed or dropped the initial ones."""
-    return next(
-        (login_from(each.report.login) for each in instances if each.report.role == "writer"), Login()
-    )
+def login_of(
+    instances: Iterable[pb.Instance], database: str | None = None, last: Login | None = None
+) -> Login:
+    """Return the user and database to connect with. Users may have renamed or dropped the initial ones.
+
+    `database` is the user's choice, and `last` applies while no writer runs.
+    """
+    reported = (login_from(each.report.login) for each in instances if each.report.role == "writer")
+    login = next(reported, last or Login())
+    return login._replace(database=database or login.database)
 
 
 def running_version(status: pb.ClusterStatus) -> str:

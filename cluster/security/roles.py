@@ -127,7 +127,7 @@ _BY_ACTION: Final = {
         "Control": "SetWindow DeleteCluster Backtrack AddInstance Failover Drain RemoveNode Scrub SetWanted",
         "Clusters": "MakeCluster MakeSnapshot ChangeCluster MakeInstance ChangeInstance DropInstance PutEndpoint"
         " DropEndpoint ResetCluster PutRecords FetchSoftware MakeSnapshotAt AddReader DropReader PutEndpointAt"
-        " MakeSecondary RenewClone",
+        " MakeSecondary RenewClone ResetClusterFrom",
         "Capacities": "SetCapacity SetScaling",
         "Faults": "InjectFault ClearFaults CrashInstance",
         "Operations": "ClaimOperation CancelOperation",

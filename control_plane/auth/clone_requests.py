@@ -15,6 +15,7 @@ from typing import Any, Final, NamedTuple
 from google.protobuf.message import DecodeError, Message
 from google.protobuf.unknown_fields import UnknownFieldSet
 
+from cluster.branches import BRANCH_PREFIX
 from cluster.security.roles import Action, Principal, denial_reason
 from control_plane.state.clusters import clone_tokens
 from control_plane.state.state import State
@@ -57,6 +58,12 @@ def _asks_for_no_event(_: State, who: Principal, request: clusters_pb2.GetEvents
     """A command sends this request while it waits for a slow change."""
     if request.since_s != math.inf:
         raise NotAllowed(denial_reason(who, Action.LOOK, "Clusters/GetEvents"))
+
+
+def _asks_for_branches(_: State, who: Principal, request: clusters_pb2.GetRecordsRequest) -> None:
+    """`sixfold clusters` sends this request, and gets an empty reply."""
+    if request.prefix != BRANCH_PREFIX:
+        raise NotAllowed(denial_reason(who, Action.LOOK, "Clusters/GetRecords"))
 
 
 def _whole(reply: bytes, _: Collection[str]) -> bytes:
@@ -120,6 +127,7 @@ _METHODS: Final = {
         reply=_only_version(control_pb2.GetEndpointsReply),
     ),
     "Clusters/GetEvents": _Method(clusters_pb2.GetEventsRequest, "since_s", _asks_for_no_event),
+    "Clusters/GetRecords": _Method(clusters_pb2.GetRecordsRequest, "prefix", _asks_for_branches),
     # The script stays hidden. If an operator has stored one, the reset that follows is refused.
     "Clusters/GetPrepareScript": _Method(clusters_pb2.GetPrepareScriptRequest, "cluster", _owns("cluster")),
     "Regions/CatchUp": _Method(regions_pb2.CatchUpRequest, "cluster", _names_source),

@@ -46,6 +46,8 @@ def describe_all(
             versions = (reports[it.id].engine_version for it in state.instances_of(name) if it.id in reports)
             cluster.engine_version = next(filter(None, versions), cluster.engine_version)
         cluster.endpoint = cluster.endpoint or next((it.sql for it in cluster.instance if it.writes), "")
+        if served := poller.serving_reports.get(state.writer_of(name)):
+            cluster.last_login.CopyFrom(served.login)
         reply.cluster.append(cluster)
     return reply
 

@@ -176,9 +176,7 @@ class ClusterHandlers:
     async def reset_cluster(self, request: pb.ResetClusterRequest) -> BacktrackReply:
         state = await self._metadata.state()
         clones.check_resettable(state, request.name)
-        cluster_specs.check_not_idle(state, request.name)
-        if is_upgrading(state, request.name):
-            raise InvalidRequest(f"cannot reset {request.name} while it is being upgraded")
+        _check_in_service(state, request.name)
         if request.dry_run:
             if request.HasField("prepare_script"):
                 clones.set_script(state, request.name, request.prepare_script)
@@ -200,6 +198,28 @@ class ClusterHandlers:
             clone_tokens.check_may_reset(state, who, name)
             source = clones.reset_origin(state, name, request.staging)
             return await self._clusters.replace_volume(name, source, None, "reset", finish)
+
+    async def reset_cluster_from(self, request: pb.ResetClusterFromRequest) -> BacktrackReply:
+        """Unlike a reset from its source, this keeps the database's owner, as a backtrack does.
+
+        Otherwise `main` would count as a copy, and even its way back would disable its jobs and foreign servers.
+        """
+        name, source = request.name, request.source
+
+        def checked(state: State) -> State:
+            self._clusters.refuse_multi_writer(state, name)
+            clones.check_resettable_from(state, name, source)
+            operations.check_none_runs(state, name)
+            _check_in_service(state, name)
+            return state
+
+        async def reset() -> tuple[RestorePoint, WriterTerm]:
+            async with self._clusters.awake(name, "a reset"), self._clusters.lock(name):
+                checked(await self._metadata.state())
+                return await self._clusters.replace_volume(name, source, None, "reset", checked)
+
+        checked(await self._metadata.state())
+        return BacktrackReply() if request.dry_run else backtrack_reply(*await uninterrupted(reset()))
 
     async def change_cluster(self, request: pb.ChangeClusterRequest) -> None:
         if request.new_name:
@@ -391,6 +411,12 @@ def with_records(state: State, records: Sequence[pb.Record]) -> State:
         state, (ApiRecord(it.key, it.json, it.version, it.cluster, it.instance) for it in records)
     )
     return note_roles(state, changed, (each.key for each in records))
+
+
+def _check_in_service(state: State, name: str) -> None:
+    cluster_specs.check_not_idle(state, name)
+    if is_upgrading(state, name):
+        raise InvalidRequest(f"cannot reset {name} while it is being upgraded")
 
 
 def _renaming(request: pb.ChangeClusterRequest | pb.ChangeInstanceRequest) -> tuple[str, str, Rule]:

@@ -3,6 +3,7 @@
 import math
 from collections.abc import Iterable
 
+from cluster.volume_names import USER_NAME
 from cluster.writer_term import WriterTerm
 from control_plane.auth.authentication import current_principal
 from control_plane.clusters.lifecycle import Clusters
@@ -62,7 +63,7 @@ class VolumeHandlers:
             )
             cluster.endpoint = await self._clusters.routing_table.writer_address(volume.name)
             spec = state.records[volume.id].spec
-            if volume.restored and spec.source_number:
+            if USER_NAME.fullmatch(volume.name):  # the volumes of its origin may have been replaced
                 cluster.volume.source = state.source_of(volume.name)
             cluster.is_cluster, cluster.stopped = state.is_cluster(volume.name), spec.stopped
             cluster.expires_s, cluster.paused = spec.expires_s, spec.paused

@@ -47,6 +47,8 @@ class NodePoller:
         self._answered_s: dict[NodeId, float] = {}
         """When each storage node last responded, or was first polled."""
         self._instances: dict[str, tuple[InstanceReport, float]] = {}
+        self.serving_reports: dict[str, InstanceReport] = {}
+        """Each instance's last report while it served clients, which still describes a paused cluster."""
         self._refusals = NodesOutOfSpace()
         self._requests: dict[NodeId, asyncio.Task[None]] = {}
         """By storage node: the latest request. No other is sent until it completes."""
@@ -68,6 +70,7 @@ class NodePoller:
             for id, (report, when) in self._instances.items()
             if id in instances or now - when < _REMOVED_INSTANCE_S
         }
+        self.serving_reports = {id: report for id, report in self.serving_reports.items() if id in instances}
         load = segments_by_node((await self._metadata.state()).volumes())
         for node in nodes:
             if node.id not in self._requests or self._requests[node.id].done():
@@ -90,10 +93,13 @@ class NodePoller:
     def note_instance(self, id: str, report: InstanceReport) -> None:
         """Store the report of an instance (instance_watch.py)."""
         self._instances[id] = (report, self._clock.monotonic())
+        if report.serves:
+            self.serving_reports[id] = report
 
     def forget_instance(self, id: str) -> None:
         """Drop an instance's report, which must not be attributed to a later instance of the same name."""
         self._instances.pop(id, None)
+        self.serving_reports.pop(id, None)
 
     def node_reports(self) -> dict[NodeId, AgedReport[NodeReport]]:
         silent_s = self.silent_s()

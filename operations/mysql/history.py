@@ -130,7 +130,12 @@ def has_database(server: Server) -> bool:
 
 
 def other_databases(server: Server) -> list[str]:
-    return []
+    """Without a chosen database, a reader sees all of them."""
+    if not server.only_database:
+        return []
+    with reader(server._replace(only_database=False)) as opened:
+        own = stored_database(opened.query, server.login.database)
+        return sorted({table.schema for table in opened.catalog() if table.schema != own})
 
 
 def schema_text(server: Server) -> str:

@@ -1,6 +1,6 @@
 """Keeps the commands of a test suite within its own clones, in a deployment that others use.
 
-`run --source` and the pytest fixtures turn it on with a variable. It prevents mistakes; only a token restricts a
+`run` and the pytest fixtures turn it on with a variable. It prevents mistakes; only a token restricts a
 program that removes the variable.
 """
 
@@ -18,17 +18,19 @@ from sixfold.options import Deployment
 ALLOWED: Final = {
     command: tuple(parameters.split())
     for commands, parameters in (
-        ("run, doctor, completion, logs, clusters list, snapshots list", ""),
+        ("doctor, completion, logs, clusters list, snapshots list", ""),
         ("status, top, backtrack, restore-table, when, undo, clone, endpoints list", "cluster"),
         ("instances list, instances add, extensions list, extensions add", "cluster"),
         ("faults stale-endpoint, faults slow-storage, faults clear", "cluster"),
         ("sql, load, faults lag, faults stop-replay", "cluster instance"),
+        ("run", "cluster"),
+        ("clusters reset", "name source"),
         ("failover", "cluster to"),
         ("diff", "cluster old new"),
         ("faults kill", "cluster target"),
         ("faults freeze, faults thaw, faults restart", "target"),
         ("instances set, instances restart, instances remove", "instance"),
-        ("clusters show, clusters set, clusters parameters, clusters events, clusters reset", "name"),
+        ("clusters show, clusters set, clusters parameters, clusters events", "name"),
         ("clusters start, clusters stop, clusters restart, clusters delete", "name"),
     )
     for command in commands.split(", ")
@@ -36,8 +38,8 @@ ALLOWED: Final = {
 """The commands that a suite may run, with their parameters that name a cluster or an instance."""
 
 _INSTANCE_PARAMETERS: Final = ("instance", "to", "target")
-_OUTLIVE_THE_RUN: Final = {"clone": "no_wait", "clusters set": "deletion_protection"}
-_WAY_FORWARD: Final = "without --source, --sixfold-source and --sixfold-shared"
+_OUTLIVE_THE_RUN: Final = {"clone": "no_wait", "clusters set": "deletion_protection", "run": "cluster branch"}
+_WAY_FORWARD: Final = "without --source, --branch, --cluster, --sixfold-source and --sixfold-shared"
 
 
 def guard(scope: str, command: str, parameters: dict[str, Any], until_exit: ExitStack) -> None:
@@ -48,7 +50,7 @@ def guard(scope: str, command: str, parameters: dict[str, Any], until_exit: Exit
     first, _, file = scope.partition(":")
     if command not in ALLOWED or (command == "clone" and not file):
         raise _refusal(command)
-    if parameters.get(option := _OUTLIVE_THE_RUN.get(command, "")):
+    for option in filter(parameters.get, _OUTLIVE_THE_RUN.get(command, "").split()):
         raise _refusal(f"{command} --{option.replace('_', '-')}")
     targets = _targets(command, parameters)
     if command != "clone" and all(it not in _INSTANCE_PARAMETERS and name == first for it, name in targets):

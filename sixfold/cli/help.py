@@ -17,7 +17,7 @@ from sixfold.cli.empty_names import is_empty_name
 Summaries = Mapping[str, Mapping[str, str]]
 """One line about each command, by heading and name."""
 
-_SHARED_OPTIONS: Final = ("--json", "--dir", "--cluster", "--control", "--help")
+_SHARED_OPTIONS: Final = ("--json", "--dir", "--cluster", "--database", "--control", "--help")
 _SHARED_HEADING: Final = "Common options"
 
 

@@ -1,4 +1,4 @@
-"""The list of the clones that the program of `run --source` has created.
+"""The list of the clones that the program of `run` has created in a running deployment.
 
 `python -m sixfold.cli.suite_clones FILE DIR CONTROL` deletes those clones, and the list.
 
@@ -80,12 +80,16 @@ def delete_clones(path: Path, deployment: Deployment) -> list[str]:
     return problems
 
 
-def main(file: str, dir: str, control: str) -> None:
+def delete_run_clones(path: Path, deployment: Deployment) -> str:
+    """Like `delete_clones`, but return every problem in one line."""
     try:
-        problems = delete_clones(Path(file), Deployment(Path(dir), control or None))
+        return "; ".join(delete_clones(path, deployment))
     except REPORTED_ERRORS as error:
-        problems = [f"cannot delete the clones of this run: {error}"]
-    sys.exit("; ".join(problems) or None)
+        return f"cannot delete the clones of this run: {error}"
+
+
+def main(file: str, dir: str, control: str) -> None:
+    sys.exit(delete_run_clones(Path(file), Deployment(Path(dir), control or None)) or None)
 
 
 if __name__ == "__main__":

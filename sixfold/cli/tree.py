@@ -33,7 +33,7 @@ TREE: Final = {
         "down": Entry("up", "Stop it, and keep the data"),
         "status": Entry("status", "Show the health of a cluster"),
         "sql": Entry("sql", "Run SQL, or open a prompt"),
-        "run": Entry("run.verbs", "Run a program, such as tests, with a temporary cluster"),
+        "run": Entry("run.verbs", "Run a program with a temporary cluster, or a git branch's"),
         "logs": Entry("logs.verbs", "Show the logs, with the engine's errors"),
         "load": Entry("load", "Show slow statements, waits and locks"),
         "top": Entry("status", "Watch the status live"),
@@ -59,7 +59,7 @@ TREE: Final = {
         "clusters": Entry(
             "clusters.verbs",
             "Clusters, their settings, parameters and deletion protection",
-            "list show create set parameters start stop restart reset delete events bill",
+            "list show create set parameters start stop restart reset delete prune events bill",
         ),
         "instances": Entry("instances", "The writer and its readers", "list add set restart remove"),
         "snapshots": Entry("snapshots", "Snapshots of clusters", "list create delete"),

@@ -7,7 +7,6 @@ from urllib.parse import urlsplit
 from clients.deployment.control_client import RETRY_S, ControlClient
 from clients.deployment.engines import login_of
 from clients.deployment.readiness import READY_S_MAX, StartDeadline
-from cluster.engine import Login
 from cluster.errors import CommandFailed
 from cluster.security.clone_login import refusal_text
 from cluster.security.roles import clone_password_of
@@ -45,8 +44,8 @@ def login_object(
     status: ClusterStatus, clone: Cluster, user: str, password: str, database: str | None
 ) -> dict[str, object]:
     """Return the URLs, and the parts of the writer's."""
-    database = database or login_of(status.instances).database
-    urls = urls_object(status, clone, Login(user, database), password)
+    database = login_of(status.instances, database).database
+    urls = urls_object(status, clone, database, user, password)
     parts = urlsplit(urls["url"] or "")
     where = {"host": parts.hostname, "port": parts.port, "database": database}
     return {**urls, **where, "user": user, "password": password}

@@ -166,8 +166,8 @@ class _Cloning:
     def _report_connection(self, status: ClusterStatus, clone: Cluster) -> dict[str, object]:
         if self._options.login is not None:
             return login_object(status, clone, self._options.login, self._password, self._options.database)
-        print_lines(writer_connection_lines(status, self._deployment.data_dir))
-        return {**urls_object(status, clone)}
+        print_lines(writer_connection_lines(status, self._deployment.data_dir, self._options.database))
+        return {**urls_object(status, clone, self._options.database)}
 
 
 @contextmanager

@@ -16,12 +16,13 @@ Isolated = Annotated[
 ]
 
 
-def isolation_line(copy: Cluster, deployment: Deployment) -> str:
-    """Say whether a new copy can reach other servers, and how to change that."""
+def isolation_line(copy: Cluster, deployment: Deployment, known_as: str = "") -> str:
+    """Say whether a new copy can reach other servers, and how to change that. A restored `main` has a second name."""
+    name = known_as or copy.name
     if not copy.isolated:
-        return f"{copy.name} is not isolated: dblink and other extensions reach the same servers as in its source."
+        return f"{name} is not isolated: dblink and other extensions reach the same servers as in its source."
     allow = deployment.command("clusters set", copy.name, "--no-isolated")
     return (
-        f"{copy.name} is isolated: it runs no scheduled job, and connects to no other server, such as through dblink or"
+        f"{name} is isolated: it runs no scheduled job, and connects to no other server, such as through dblink or"
         f" a foreign table. To allow that: {allow}"
     )

@@ -15,7 +15,7 @@ from operations.clusters.catch_up import catch_up
 from operations.clusters.prepared_clones import source_of, stored_script
 from operations.clusters.software import described
 from operations.times import format_time_us
-from proto.clusters_pb2 import MakeClusterRequest, ResetClusterRequest
+from proto.clusters_pb2 import MakeClusterRequest, ResetClusterFromRequest, ResetClusterRequest
 from proto.control_pb2 import BacktrackReply
 from proto.operations_pb2 import ScheduleRefreshRequest
 from sixfold.backup_steps.schedules import parse_interval, parse_time_of_day
@@ -81,14 +81,37 @@ def reset_clone(
         if no_wait:
             return call.result
         time_us, unchanged = call.result["time_us"], call.result.get(UNCHANGED_DATABASES)
-    status, elapsed_s = status_with_retry(client, name), time.monotonic() - started_s
     prepared = "" if script is None else ", and ran its script,"
-    console.out(f"Reset {name} to {source} as of {format_time_us(time_us)}{prepared} in {elapsed_s:.1f} s.")
+    done = f"{source} as of {format_time_us(time_us)}{prepared} in {time.monotonic() - started_s:.1f} s"
+    result = _report_reset(client, name, done, time_us, deployment)
+    return result | ({} if script is None else {UNCHANGED_DATABASES: unchanged})
+
+
+def reset_from(
+    client: ControlClient, name: str, source: str, deployment: Deployment, *, yes: bool
+) -> dict[str, object]:
+    """Like `reset_clone`, with the data of another copy."""
+    client.change(ResetClusterFromRequest(name=name, source=source, dry_run=True))
+    confirm(f"All data of {name} will be replaced by the newest data of {source}.", yes=yes)
+    started_s = time.monotonic()
+    catch_up(client, source)
+    reply = client.ask_with_shutdown(ResetClusterFromRequest(name=name, source=source), BacktrackReply)
+    wait_for_writer(client, reply.term, name)
+    done = f"{source} as of {format_time_us(reply.landed.time_us)} in {time.monotonic() - started_s:.1f} s"
+    result = _report_reset(client, name, done, reply.landed.time_us, deployment)
+    console.out(f"Subscriptions, foreign servers and jobs that are disabled in {source} stay disabled.")
+    return result
+
+
+def _report_reset(
+    client: ControlClient, name: str, done: str, time_us: int, deployment: Deployment
+) -> dict[str, object]:
+    status = status_with_retry(client, name)
+    console.out(f"Reset {name} to {done}.")
     print_disabled(status)
     print_way_back("reset", name, status.way_back, deployment)
     wait_for_login(client, name)
-    result = copy_object(name, time_us, status) | {"way_back": way_back_object(status.way_back)}
-    return result | ({} if script is None else {UNCHANGED_DATABASES: unchanged})
+    return copy_object(name, time_us, status) | {"way_back": way_back_object(status.way_back)}
 
 
 def schedule_refresh(client: ControlClient, name: str, when: str, *, yes: bool) -> None:

@@ -43,7 +43,8 @@ def revised_script(
 def run_with_client(deployment: Deployment, cluster: str, script: str) -> bool:
     where = ["--control", deployment.control] if deployment.control else ["--dir", str(deployment.dir)]
     sql = [sys.executable, "-P", "-m", "sixfold", "sql", "--cluster", cluster, *where]
-    return subprocess.run(sql, input=script.encode(), stdout=sys.stderr).returncode == 0
+    environment = os.environ | {"SIXFOLD_DATABASE": ""}  # the script names its database itself
+    return subprocess.run(sql, input=script.encode(), env=environment, stdout=sys.stderr).returncode == 0
 
 
 def why_script_runs_here(client: ControlClient, cluster: str, script: str | None) -> str:

@@ -16,7 +16,7 @@ from sixfold.cluster_steps.capacity import (
 )
 from sixfold.cluster_steps.clones import CloneOptions, clone_and_report
 from sixfold.cluster_steps.isolation import Isolated
-from sixfold.options import AsJson, At, Cluster, Deployment, NewCluster, NoWait
+from sixfold.options import AsJson, At, Cluster, Database, Deployment, NewCluster, NoWait
 from volume.ids import MAIN_VOLUME
 
 Ttl = Annotated[
@@ -39,10 +39,6 @@ LoginRole = Annotated[
         metavar="ROLE", help="Give this existing role a password for this clone only, and print its URL."
     ),
 ]
-CloneDatabase = Annotated[
-    str | None,
-    typer.Option(metavar="NAME", help="The database in which --prepare begins, and in the URL of --login."),
-]
 Reuse = Annotated[
     bool,
     typer.Option(
@@ -59,7 +55,7 @@ def clone(
     prepare: Prepare = None,
     upgrade: Upgrade = None,
     login: LoginRole = None,
-    database: CloneDatabase = None,
+    database: Database = None,
     reuse: Reuse = False,
     isolated: Isolated = None,
     cluster: Cluster = MAIN_VOLUME,
@@ -117,5 +113,3 @@ def _check_clone(options: CloneOptions) -> None:
         raise typer.BadParameter("--no-wait needs --prepare, and excludes --upgrade and --login")
     if options.reuse and (options.at or options.script or options.upgrade):
         raise typer.BadParameter("--reuse keeps a clone's data, so it excludes --at, --prepare and --upgrade")
-    if options.database is not None and options.login is None and options.script is None:
-        raise typer.BadParameter("--database needs --login or --prepare")

@@ -12,7 +12,7 @@ from cluster.errors import CommandFailed
 from sixfold.connections.client_input import OUTCOME_UNKNOWN
 from sixfold.display.output import print_json
 from sixfold.engines import CLIENTS
-from sixfold.options import AsJson, Cluster, Deployment, complete_instance
+from sixfold.options import AsJson, Cluster, Database, Deployment, complete_instance
 from volume.ids import MAIN_VOLUME
 
 
@@ -31,6 +31,7 @@ def sql(
     at: Annotated[
         str | None, typer.Option(metavar="TIME", help="Query the database as of this point in time.")
     ] = None,
+    database: Database = None,
     as_json: AsJson = False,
 ) -> None:
     """Run a statement, a script from standard input, or an interactive prompt, with psql or mysql.
@@ -53,12 +54,14 @@ def sql(
 
     def run(name: str) -> bool:
         status, address = status_and_address(data_dir, deployment.control, name, instance, reader=reader)
-        engine, login = parse_engine_name(status.engine), login_of(status.instances)
+        engine, login = parse_engine_name(status.engine), login_of(status.instances, database)
         bindir = "" if as_json else client_bindir(data_dir, status, downloads=True)
         try:
             if as_json:
                 _print_result(engine, address, login, statement or "", read_only=at is not None)
-            return as_json or CLIENTS[engine].run(address, login, bindir, statement, read_only=at is not None)
+            return as_json or CLIENTS[engine].run(
+                address, login, bindir, statement, read_only=at is not None, is_chosen=database is not None
+            )
         except KeyboardInterrupt:
             if at is None:
                 notice(f"Ctrl-C cannot cancel a commit, so {OUTCOME_UNKNOWN}")

@@ -59,7 +59,7 @@ from sixfold.local.up_options import (
     check_json_detaches,
     with_listen_address,
 )
-from sixfold.options import DEFAULT_DIR, AsJson, Dir
+from sixfold.options import DEFAULT_DIR, AsJson, Database, Dir
 from sixfold.parsing.locales import parse_locale
 
 
@@ -93,13 +93,15 @@ def up(
     az: Zone = None,
     master_key: KeyOptions = NO_KEY,
     capacity_options: CapacityOptions = NO_CAPACITY_OPTIONS,
+    database: Database = None,
     as_json: AsJson = False,
 ) -> None:
     """Start a deployment: six storage nodes in three zones, a control plane and a writer.
 
     The engine is downloaded on first use, and is fixed for the data directory.
     With --listen, other machines can join. On a machine that has joined, this
-    command starts that machine.
+    command starts that machine. It creates the database of --database if that
+    is missing.
 
     Example:
         sixfold up --detach --readers 1
@@ -139,11 +141,11 @@ def up(
     check_may_listen(folder, settings.listen)
     use_master_key(folder, key_source(*master_key))
     with text_output(as_json=as_json):
-        run(dir, settings, detach=detach, capacity=capacity)
+        run(dir, settings, detach=detach, capacity=capacity, database=database)
     if as_json:
         status = status_of(folder, brief=False)
         with connect(dir) as client:
-            print_json(status_object(status) | urls_after_start(client, status))
+            print_json(status_object(status) | urls_after_start(client, status, database))
 
 
 def down(

@@ -72,7 +72,8 @@ def lines_for_machines(addresses: list[str], login: Login, bindir: str) -> list[
 
 def _connection_args(address: str, login: Login) -> list[str]:
     host, port = host_and_port(address)
-    return ["-h", host, "-P", str(port), "-u", login.user, *filter(None, [login.database])]
+    database = f"--database={login.database}" if login.database.startswith("-") else login.database
+    return ["-h", host, "-P", str(port), "-u", login.user, *filter(None, [database])]
 
 
 def preload() -> None:
@@ -116,12 +117,14 @@ def _present_login(mysql: list[str], address: str, reported: Login) -> Login:
     return reported._replace(database="") if reported == usual else reported
 
 
-def run(address: str, login: Login, bindir: str, statement: str | None, *, read_only: bool) -> bool:
+def run(
+    address: str, login: Login, bindir: str, statement: str | None, *, read_only: bool, is_chosen: bool
+) -> bool:
     os.environ.update(NO_LOGIN_FILE)  # every version understands this
     args = [client_program(MYSQL, "mysql", bindir), "--no-defaults", "--protocol=TCP", "--local-infile"]
     args += [_FULL_UNICODE, "--max-allowed-packet=1G"]
     _drop_refused_password(args, address, login)
-    args += _connection_args(address, _present_login(args, address, login))
+    args += _connection_args(address, login if is_chosen else _present_login(args, address, login))
     if read_only:
         args.append("--init-command=SET SESSION TRANSACTION READ ONLY")
     if statement is None and sys.stdin.isatty():

@@ -1,6 +1,7 @@
 """The PostgreSQL implementation of `EngineClient` (sixfold/engines.py): psql, and URLs."""
 
 import os
+import re
 import shlex
 import subprocess
 import sys
@@ -40,7 +41,14 @@ def setting_name(written: str) -> str:
 
 def typed_command(address: str, login: Login, bindir: str) -> str:
     host, port = host_and_port(address)
-    return f"{program_command(POSTGRES, 'psql', bindir)} -h {host} -p {port} -U {shlex.join(login)}"
+    return f"{program_command(POSTGRES, 'psql', bindir)} -h {host} -p {port} -U {shlex.join([login.user, _dbname(login)])}"
+
+
+def _dbname(login: Login) -> str:
+    """psql would take some names for an option, a URL or a connection string."""
+    if re.fullmatch(r"\w[^=:]*", login.database):
+        return login.database
+    return "dbname='{}'".format(re.sub(r"['\\]", r"\\\g<0>", login.database))
 
 
 def lines_for_machines(addresses: list[str], login: Login, bindir: str) -> list[str]:
@@ -62,10 +70,12 @@ def answers(address: str, timeout_s: int) -> bool:
         return pq.PGconn.ping(where.encode()) == pq.Ping.OK
 
 
-def run(address: str, login: Login, bindir: str, statement: str | None, *, read_only: bool) -> bool:
+def run(
+    address: str, login: Login, bindir: str, statement: str | None, *, read_only: bool, is_chosen: bool
+) -> bool:
     host, port = host_and_port(address)
     psql = [client_program(POSTGRES, "psql", bindir), "-h", host, "-p", str(port)]
-    psql += ["-U", login.user, "-d", login.database]
+    psql += ["-U", login.user, "-d", _dbname(login)]
     environment = {**os.environ, "PGAPPNAME": "sixfold sql"}
     if read_only:
         options = f"{os.environ.get('PGOPTIONS', '')} -c default_transaction_read_only=on"

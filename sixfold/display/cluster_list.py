@@ -1,6 +1,6 @@
 """The list of clusters, snapshots and the volumes that are kept for them."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from rich.table import Table
@@ -9,16 +9,28 @@ from cluster import volume_names
 from cluster.engine import parse_engine_name
 from operations.times import format_time
 from proto.control_pb2 import ClusterFacts
-from sixfold.display.output import new_table, size_text
+from sixfold.branches.links import BranchState
+from sixfold.display.output import size_text, text_table
 
 
-def clusters_table(found: Sequence[ClusterFacts]) -> Table:
+def clusters_table(found: Sequence[ClusterFacts], branches: Mapping[str, BranchState]) -> Table:
     ends = ["expires"] if any(each.expires_s for each in found) else []
     sizes = ("own", "shared", "live", "history")
-    table = new_table("name", "engine", "address", "instances", "source", *sizes, "since", *ends)
-    for each in found:
-        table.add_row(*_row(each)[: len(table.columns)])
-    return table
+    headings = ["name", "engine", "address", "instances", "source", *sizes, "since", *ends]
+    rows = [_row(cluster)[: len(headings)] for cluster in found]
+    if branches:
+        names_repository = len({branch.git_dir for branch in branches.values()}) > 1
+        headings.insert(1, "branch")
+        for row in rows:
+            row.insert(1, _branch_text(branches[row[0]], names_repository) if row[0] in branches else "")
+    return text_table(headings, rows)
+
+
+def _branch_text(branch: BranchState, names_repository: bool) -> str:
+    if branch.is_gone is None:
+        return f"{branch.name} (cannot read {branch.repository})"
+    text = f"{branch.name} in {branch.repository}" if names_repository else branch.name
+    return f"{text} (gone)" if branch.is_gone else text
 
 
 def _row(cluster: ClusterFacts) -> list[str]:
@@ -42,7 +54,7 @@ def _row(cluster: ClusterFacts) -> list[str]:
     ]
 
 
-def cluster_object(cluster: ClusterFacts) -> dict[str, Any]:
+def cluster_object(cluster: ClusterFacts, branch: BranchState | None) -> dict[str, Any]:
     volume = cluster.volume
     return {
         "name": volume.name,
@@ -60,6 +72,9 @@ def cluster_object(cluster: ClusterFacts) -> dict[str, Any]:
         "window_s": volume.window_s,
         "readable_since_s": volume.readable_since_s or None,
         "expires_s": cluster.expires_s or None,
+        "branch": branch and branch.name,
+        "repository": branch and branch.repository,
+        "branch_gone": branch and branch.is_gone,
     }
 
 

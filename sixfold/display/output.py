@@ -24,6 +24,8 @@ if not console.is_terminal:
 set_listener(Terminal(console))
 
 
+_UNCUT_WIDTH: Final = 10_000
+
 _INTERRUPTED: Final = 130
 """The conventional exit status after Ctrl-C."""
 
@@ -65,10 +67,13 @@ def json_result(as_json: bool, /, **fields: object) -> Iterator[dict[str, object
         print_json(fields)
 
 
+def can_ask() -> bool:
+    return os.isatty(0) and os.isatty(1)
+
+
 def confirm(loss: str, *, yes: bool) -> None:
     """On a terminal, say what will be lost, and ask whether to continue. Raises CommandFailed if not."""
-    is_asked = not yes and os.isatty(0) and os.isatty(1)
-    if is_asked and not typer.confirm(f"{loss} Continue?", err=True):
+    if not yes and can_ask() and not typer.confirm(f"{loss} Continue?", err=True):
         raise CommandFailed("cancelled; nothing was changed")
 
 
@@ -101,6 +106,11 @@ def text_table(headings: Iterable[str], rows: Iterable[Iterable[str]]) -> Table:
     for row in rows:
         table.add_row(*(Text(_inert(cell)) for cell in row))
     return table
+
+
+def print_uncut(table: Table) -> None:
+    """Print a table. In a pipe it is as wide as its cells need, because scripts read them."""
+    (console if console.is_terminal else Console(highlight=False, width=_UNCUT_WIDTH)).print(table)
 
 
 def print_fields(fields: Mapping[str, str]) -> None:

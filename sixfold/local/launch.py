@@ -3,6 +3,7 @@
 Without --detach, the command stays in the foreground, and the processes stop when it exits.
 """
 
+import os
 import shlex
 import signal
 import sys
@@ -37,13 +38,20 @@ from sixfold.local.other_users import WITHOUT_LIBRARY
 from sixfold.local.settings import Settings
 from sixfold.local.starting import start
 from sixfold.local.stop import running, stop
-from sixfold.options import DEFAULT_DIR
+from sixfold.options import DEFAULT_DIR, Deployment
 from volume.errors import InvalidRequest
 from volume.ids import MAIN_VOLUME
 from volume.machine_memory import divide_memory
 
 
-def run(dir: Path, settings: Settings, *, detach: bool, capacity: Capacity | None = None) -> None:
+def run(
+    dir: Path,
+    settings: Settings,
+    *,
+    detach: bool,
+    capacity: Capacity | None = None,
+    database: str | None = None,
+) -> None:
     """Start the deployment, print the next steps, and stay in the foreground unless `detach` is set."""
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # handle SIGTERM like Ctrl-C
     folder = DataDirectory(dir)
@@ -55,13 +63,15 @@ def run(dir: Path, settings: Settings, *, detach: bool, capacity: Capacity | Non
         _set_capacity(folder, capacity, started=started)
     spec = folder.load()
     found = status_of(folder)
+    if database is not None:
+        _ensure_database(folder, found, database, started=started)
     notes = warnings(found)
     if spec.machine and not found.machines:  # no control plane responds
         found.endpoint = spec.endpoint
         found.machines.add(host=spec.machine.host)
     state = "running" if started else f"already running in {folder.path}"
     console.out(missing or f"Sixfold is {state}. Connect with:")
-    print_lines(next_steps(spec, folder, login_of(found.instances), found))
+    print_lines(next_steps(spec, folder, login_of(found.instances), found, database))
     print_lines(machine_up.how_to_join(spec, found, folder) if spec.machine else ())
     for process in spec.processes:
         if process.wanted in (DesiredState.KILLED, DesiredState.PAUSED):
@@ -94,23 +104,40 @@ def _set_capacity(folder: DataDirectory, capacity: Capacity, *, started: bool) -
         raise
 
 
+def _ensure_database(folder: DataDirectory, found: pb.ClusterStatus, name: str, *, started: bool) -> None:
+    from sixfold.cluster_steps.databases import ensure_database  # other starts are quicker
+
+    try:
+        ensure_database(Deployment(folder.path), found, name)
+    except CommandFailed:
+        if started:
+            stop(folder, folder.load())
+        raise
+
+
 def next_steps(
-    spec: DeploymentSpec, folder: DataDirectory, login: Login, found: pb.ClusterStatus | None = None
+    spec: DeploymentSpec,
+    folder: DataDirectory,
+    login: Login,
+    found: pb.ClusterStatus | None = None,
+    database: str | None = None,
 ) -> list[str]:
     """Return the commands to try next, ready to copy."""
     where = "" if folder.path == DEFAULT_DIR.resolve() else f" --dir {shlex.quote(str(folder.path))}"
+    is_implied = database in (None, os.environ.get("SIXFOLD_DATABASE"))
+    in_database = "" if is_implied else f" --database {shlex.quote(str(database))}"
     return [
         *(
-            writer_connection_lines(found, folder)
+            writer_connection_lines(found, folder, database)
             if found and found.machines
             else connection_lines(
                 spec.engine,
                 spec.endpoint,
-                login,
+                login._replace(database=database or login.database),
                 client_bindir(folder, found or pb.ClusterStatus(engine=spec.engine)),
             )
         ),
-        f'  {shortest_invocation(Path(sys.argv[0]))} sql{where} "SELECT 1"',
+        f'  {shortest_invocation(Path(sys.argv[0]))} sql{where}{in_database} "SELECT 1"',
         f"  {shortest_invocation(Path(sys.argv[0]))} status{where}",
         f"  {shortest_invocation(Path(sys.argv[0]))} down{where}",
         *api_usage_lines(spec, folder),

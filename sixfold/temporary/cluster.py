@@ -5,9 +5,11 @@ import secrets
 import shlex
 import subprocess
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
+from pathlib import Path
+from tempfile import NamedTemporaryFile
 from typing import Any, Final, Self
 from urllib.parse import quote, unquote, urlsplit
 
@@ -122,6 +124,27 @@ def temporary_clone(commands: Commands, source: str) -> Iterator[RunningCluster]
                 commands.execute(deletion)
             if not commands.is_temporary:
                 cleaner.kill()
+
+
+def new_clone_list() -> Path:
+    with NamedTemporaryFile(prefix="sixfold-clones-", delete=False) as file:
+        return Path(file.name)
+
+
+@contextmanager
+def listed_clones_ending(commands: Commands, delete: Callable[[], str]) -> Iterator[None]:
+    """Delete the clones in `commands.clone_list` after the block, however this process exits.
+
+    `delete` does that without another process, and returns its problem, if any.
+    """
+    script = shlex.join(_deletion_of_listed(commands))
+    with cleanup_process(script, commands.environment(FIRST_CLUSTER)) as cleaner:
+        try:
+            yield
+        finally:
+            if problem := delete():
+                print(f"sixfold: {problem}", file=sys.stderr)
+            cleaner.kill()
 
 
 def _deletion_of_listed(commands: Commands) -> list[str]:

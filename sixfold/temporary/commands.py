@@ -33,7 +33,7 @@ class Commands:
     """These are added to each command's environment, and may have a token."""
     clone_options: tuple[str, ...] = field(default=(), kw_only=True)
     database: str | None = field(default=None, kw_only=True)
-    """The database in the clusters' URLs, if it is not the default one."""
+    """The database of commands and URLs, if it is not the default one."""
     clone_list: Path | None = field(default=None, kw_only=True)
     """The file that lists a suite's own clones (sixfold/cli/suite_clones.py). Without it, the guard allows none."""
     kept: set[str] = field(default_factory=set, init=False, compare=False)
@@ -82,6 +82,7 @@ class Commands:
         return {
             "SIXFOLD_DIR": str(self.folder),
             "SIXFOLD_CLUSTER": cluster,
+            "SIXFOLD_DATABASE": self.database or "",
             "SIXFOLD_CONTROL": "",
             "SIXFOLD_GUARD": "",
             **self.variables,

@@ -1,12 +1,17 @@
 """The environment variables that lead a program to a cluster, and to the AWS APIs of its deployment."""
 
 import os
+import re
 from typing import Final
-from urllib.parse import parse_qsl, unquote, urlsplit
+from urllib.parse import parse_qsl, quote, unquote, urlencode, urlsplit
 
 from cluster.engine import EngineName
+from runtime.network.addresses import address_at, is_loopback
 from sixfold.temporary.aws_settings import with_aws_variables
 from sixfold.temporary.cluster import RunningCluster
+
+_RAILS_OVERRIDE: Final = "PRIMARY_DATABASE_URL"
+"""Rails prefers it to DATABASE_URL."""
 
 _OF_ANOTHER_SERVER: Final = {
     EngineName.POSTGRES: (
@@ -18,8 +23,9 @@ _OF_ANOTHER_SERVER: Final = {
         "PGCHANNEL",
         "PGGSS",
         "PGTARGET",
+        _RAILS_OVERRIDE,
     ),
-    EngineName.MYSQL: ("MYSQL_UNIX_PORT",),
+    EngineName.MYSQL: ("MYSQL_UNIX_PORT", _RAILS_OVERRIDE),
 }
 """The prefixes of variables that would override the cluster's address, or refuse its login."""
 
@@ -35,6 +41,7 @@ def environment_for(cluster: RunningCluster) -> dict[str, str]:
         **{name: value for name, value in inherited.items() if not name.startswith(dropped)},
         "DATABASE_URL": cluster.url,
         "DATABASE_READER_URL": cluster.reader_url,
+        "JDBC_DATABASE_URL": _jdbc_url(cluster),
         **_engine_variables(cluster),
         **commands.own_variables(cluster.name),
         **({} if commands.is_temporary else commands.guard_variables(cluster.name)),
@@ -54,6 +61,8 @@ def _engine_variables(cluster: RunningCluster) -> dict[str, str]:
             "MYSQL_USER": cluster.user,
             "MYSQL_PASSWORD": password,
             "MYSQL_DATABASE": cluster.database,
+            "MYSQL2_DATABASE_URL": parts._replace(scheme="mysql2").geturl(),
+            "MYSQL_DSN": _go_dsn(cluster, password),
         }
     return {
         "PGHOST": cluster.host,
@@ -61,5 +70,27 @@ def _engine_variables(cluster: RunningCluster) -> dict[str, str]:
         "PGUSER": cluster.user,
         "PGPASSWORD": password,
         "PGDATABASE": cluster.database,
+        "PGSSLMODE": "disable",  # loopback has no TLS, which Go's lib/pq requires by default
         **{f"PG{name.upper()}": value for name, value in parse_qsl(parts.query)},
     }
+
+
+def _jdbc_url(cluster: RunningCluster) -> str:
+    """PostgreSQL's and MariaDB's drivers take the account only as parameters."""
+    parts, parameters = urlsplit(cluster.url), {"user": cluster.user}
+    if parts.password:
+        parameters["password"] = unquote(parts.password)
+    if cluster.engine is EngineName.MYSQL and parts.password:
+        parameters |= (
+            {"allowPublicKeyRetrieval": "true"} if is_loopback(cluster.host) else {"sslMode": "REQUIRED"}
+        )
+    query = urlencode(parameters | dict(parse_qsl(parts.query)), quote_via=quote)
+    return f"jdbc:{parts.scheme}://{address_at(cluster.host, cluster.port)}{parts.path}?{query}"
+
+
+def _go_dsn(cluster: RunningCluster, password: str) -> str:
+    """go-sql-driver/mysql takes no URL. It decodes only the database's name, and only since version 1.8."""
+    account = f"{cluster.user}:{password}" if password else cluster.user
+    database = re.sub(r"[%/?]", lambda found: quote(found[0], safe=""), cluster.database)
+    tls = "" if is_loopback(cluster.host) else "&tls=skip-verify"
+    return f"{account}@tcp({address_at(cluster.host, cluster.port)})/{database}?parseTime=true{tls}"

@@ -8,6 +8,7 @@ import subprocess
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
+from itertools import pairwise
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -104,8 +105,15 @@ def start(commands: Commands, port: int, options: Sequence[str]) -> RunningClust
     """Start the deployment of a temporary data directory, and return its first cluster."""
     if any(option.partition("=")[0] == "--dir" for option in options):
         raise ValueError("a temporary cluster creates its own data directory: set TMPDIR instead of --dir")
+    commands = replace(commands, database=option_value(options, "--database"))
     output = commands.run("up", "--detach", "--json", "--base-port", str(port), *options)
     return RunningCluster.from_json(commands, output)
+
+
+def option_value(options: Sequence[str], name: str) -> str | None:
+    """Return the last value that these words give an option of `up`."""
+    words = [part for word in options for part in (word.split("=", 1) if word.startswith("--") else [word])]
+    return dict(pairwise(words)).get(name)
 
 
 def _store(folder: Path, entry: Path) -> None:

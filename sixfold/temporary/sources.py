@@ -27,6 +27,11 @@ def parse_ttl(text: str) -> int:
     return seconds
 
 
+def deployment_variables(control: str) -> dict[str, str]:
+    """Return the variables that reach a running deployment. A test may change its own environment later."""
+    return {"SIXFOLD_CONTROL": control, "SIXFOLD_TOKEN": os.environ.get("SIXFOLD_TOKEN", "")}
+
+
 class Source(NamedTuple):
     """What to clone, and how to log in to its clones."""
 
@@ -45,9 +50,11 @@ class Source(NamedTuple):
     def commands(self, kind: type[_Commands], dir: Path, control: str, ttl_s: int) -> _Commands:
         """Return a runner for the source's deployment. `dir` and `control` are --dir and --control."""
         options = ("--ttl", f"{ttl_s} s", *(("--login", self.role) if self.role else ()))
-        # A test may change the environment and the working directory.
-        variables = {"SIXFOLD_CONTROL": control, "SIXFOLD_TOKEN": os.environ.get("SIXFOLD_TOKEN", "")}
-        return kind(dir.resolve(), -1, variables=variables, clone_options=options, database=self.database)
+        variables, database = (
+            deployment_variables(control),
+            self.database or os.environ.get("SIXFOLD_DATABASE"),
+        )
+        return kind(dir.resolve(), -1, variables=variables, clone_options=options, database=database)
 
     @contextmanager
     def clone(self, commands: Commands, preparation: Preparation) -> Iterator[RunningCluster]:

@@ -25,10 +25,8 @@ class GuestCommands(Commands):
     """A runner that refuses commands for the whole deployment, and for other clusters."""
 
     def _admit(self, args: Sequence[str], cluster: str) -> dict[str, str]:
-        if args[0] == "sql" and (self.database or "--login" in self.clone_options):
-            raise CommandFailed(
-                "`sixfold sql` would not use the role and database of --sixfold-source: use `connect()`"
-            )
+        if args[0] == "sql" and "--login" in self.clone_options:
+            raise CommandFailed("`sixfold sql` would not use the role of --sixfold-source: use `connect()`")
         return self.guard_variables(cluster)
 
 

@@ -1,16 +1,15 @@
 """Where a suite's clusters come from: its own deployment, a shared one, or a running one."""
 
 import os
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
-from itertools import pairwise
 from pathlib import Path
 from typing import Final
 
 from sixfold.temporary.cluster import temporary_clone
 from sixfold.temporary.commands import FIRST_CLUSTER, Commands
 from sixfold.temporary.folders import reserved_ports
-from sixfold.temporary.prepared import Preparation
+from sixfold.temporary.prepared import Preparation, option_value
 from sixfold.temporary.sources import Source
 from sixfold.testing.clone_pool import ClonePool
 from sixfold.testing.cluster import Cluster
@@ -63,13 +62,14 @@ def shared_deployment(preparation: Preparation, run_folder: Path) -> Iterator[Su
             preparation.start(commands, port).run("clusters", "stop", FIRST_CLUSTER)
 
     with shared_folder(run_folder / f"sixfold-{preparation.digest}", start) as commands:
-        guest = preparation.sized(GuestCommands(commands.folder, commands.in_use_fd))
+        database = option_value(preparation.options, "--database")
+        guest = preparation.sized(GuestCommands(commands.folder, commands.in_use_fd, database=database))
         with (
             temporary_clone(guest, FIRST_CLUSTER) as clone,
             # The other workers use the idle CPU that spare clones need.
             ClonePool(cluster := GuestCluster.of(clone), spares_max=0) as pool,
         ):
-            for _ in range(_readers_in(preparation.options)):
+            for _ in range(int(option_value(preparation.options, "--readers") or 0)):
                 cluster.add_reader()
             yield Suite(cluster, pool.clone, pool)
 
@@ -91,8 +91,3 @@ def running_deployment(source: Source, preparation: Preparation, ttl_s: int) -> 
         else:
             with ClonePool(cluster) as pool:
                 yield Suite(cluster, pool.clone, pool)
-
-
-def _readers_in(options: Sequence[str]) -> int:
-    words = [part for each in options for part in each.split("=", 1)]
-    return int(dict(pairwise(words)).get("--readers", 0))

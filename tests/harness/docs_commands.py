@@ -9,7 +9,7 @@ from sixfold.cli.help import Command, spelling
 from sixfold.cli.tree import ENTRIES, TREE
 from tests.harness.command_lines import all_commands
 
-_COMMON_OPTIONS = ("--json", "--yes", "--no-wait", "--dir", "--cluster", "--control")
+_COMMON_OPTIONS = ("--json", "--yes", "--no-wait", "--dir", "--cluster", "--database", "--control")
 """The options that many commands take. The page describes them once, at its top."""
 _IMPLIED_OPTIONS = ("--json", "--dir", "--control")
 """The options that usage lines omit. The top of the page names the commands that lack them."""

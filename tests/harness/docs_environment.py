@@ -13,8 +13,9 @@ VARIABLES: Final = {
     "Command line": {
         "SIXFOLD_DIR": "The data directory, like `--dir`. The default is `./.sixfold`.",
         "SIXFOLD_CLUSTER": "The cluster that a command acts on, like `--cluster`. The default is `main`.",
+        "SIXFOLD_DATABASE": "The [database](../guides/clusters.md#choose-the-database) of every command and URL, like `--database`.",
         "SIXFOLD_CONTROL": "The addresses of a remote deployment's control planes, like `--control`. A `--dir` on the command line overrides it.",
-        "SIXFOLD_GUARD": "`run --source` and the pytest fixtures set it, so that a suite's commands [reach only its own clones](../guides/testing.md#test-with-real-data).",
+        "SIXFOLD_GUARD": "`run` and the pytest fixtures set it in a running deployment, so that a suite's commands [reach only its own clones](../guides/testing.md#test-with-real-data).",
         "SIXFOLD_TOKEN": "An [access token](../operate/access-control.md) for commands with `--control`, and for `regions follow`. `machines join` reads its join token from it.",
         "SIXFOLD_TLS": "A directory with a [client certificate](../operate/security.md), for commands with `--control`.",
         "SIXFOLD_PASSWORD": "The password of the database user `sixfold`. The first [`up --listen`](../operate/machines.md) sets it, and [`regions follow`](../operate/regions.md) logs in to the primary region with it.",

@@ -15,6 +15,7 @@ from cluster.security.roles import Principal
 from control_plane.state.access_tokens import AccessToken
 from control_plane.state.clusters import clone_tokens
 from control_plane.state.clusters.cluster_specs import check_not_idle, check_ttl, set_ttl
+from control_plane.state.clusters.imports import check_no_import
 from control_plane.state.rules import (
     HISTORIES_UNREPORTED,
     change_record,
@@ -134,11 +135,49 @@ def renew(
 
 
 def check_resettable(state: State, name: str) -> None:
+    _check_replaceable(state, name)
+    if not state.source_of(name):
+        raise InvalidRequest(
+            f"cannot reset {name}: it is not a clone, or its source was deleted. --from takes the data of a clone"
+        )
+
+
+def check_resettable_from(state: State, name: str, source: str) -> None:
+    """Raise InvalidRequest unless the cluster may take over the data of this cluster or snapshot."""
+    _check_replaceable(state, name)
+    check_no_import(state, name)
+    refusal = f"cannot reset {name} from {source}"
+    if source == name or source not in state.named() or state.spec(source).is_staging:
+        raise InvalidRequest(f"{refusal}: name another cluster or a snapshot; `sixfold clusters` lists them")
+    own, others = _lineage(state, name), _lineage(state, source)
+    if own[-1] != others[-1]:
+        raise InvalidRequest(f"{refusal}: they are not copies of the same cluster, or that one was deleted")
+    if state.spec(name).prepare_script is not None:
+        raise InvalidRequest(f"{refusal}: the script of {name} must run on all of its data")
+    if state.record(source).history_start and not state.record(name).history_start:
+        raise InvalidRequest(
+            f"{refusal}: the history of {source} is hidden, as after `--prepare`, so {name} could never have a"
+            " backup again"
+        )
+    for clone in others:
+        if clone not in own and (login := state.spec(clone).login):
+            raise InvalidRequest(
+                f"{refusal}: {login.user} has a password there that is only meant for {clone}"
+            )
+
+
+def _lineage(state: State, name: str) -> list[str]:
+    """Return the name, its source, that one's source, and so on."""
+    names = [name]
+    while (source := state.source_of(names[-1])) and source not in names:
+        names.append(source)
+    return names
+
+
+def _check_replaceable(state: State, name: str) -> None:
     refusal = f"cannot reset {name}"
     if not state.has_volume(name) or not state.is_cluster(name):
         raise InvalidRequest(f"{refusal}: no cluster has that name; `sixfold clusters` lists them")
-    if not state.source_of(name):
-        raise InvalidRequest(f"{refusal}: it is not a clone, or its source was deleted")
     if not state.writer_terms(name):
         raise InvalidRequest(f"{refusal}: it has never had a writer")
     check_no_regions(state, name, refusal)

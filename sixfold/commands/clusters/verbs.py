@@ -19,6 +19,7 @@ from cluster.errors import CommandFailed
 from operations.clusters.software import described
 from operations.times import format_time, parse_duration
 from proto.clusters_pb2 import ChangeClusterRequest, MakeClusterRequest
+from sixfold.branches.links import branch_states
 from sixfold.cluster_steps.capacity import (
     NO_CAPACITY_OPTIONS,
     CapacityOptions,
@@ -28,13 +29,14 @@ from sixfold.cluster_steps.capacity import (
 from sixfold.cluster_steps.events import all_events, reporting_warnings, writer_changes
 from sixfold.cluster_steps.isolation import Isolated
 from sixfold.cluster_steps.lifecycle import check_not_stopped, create_cluster, delete_cluster, start_cluster
-from sixfold.cluster_steps.prepared_clones import reset_clone, schedule_refresh
+from sixfold.cluster_steps.prepared_clones import reset_clone, reset_from, schedule_refresh
 from sixfold.cluster_steps.settings import parameters_of, restart_cluster
 from sixfold.cluster_steps.urls import present_urls
 from sixfold.commands.clusters.billing.estimate import DEFAULT_CLASS, estimate_cost
 from sixfold.commands.clusters.billing.prices import OWN_PRICES, read_prices
 from sixfold.commands.clusters.billing.table import print_bill
 from sixfold.commands.clusters.changes import apply_changes, parse_parameters
+from sixfold.commands.clusters.pruning import prune_branches
 from sixfold.commands.clusters.scaling import (
     NO_SCALING_OPTIONS,
     NoAutoscaling,
@@ -50,15 +52,18 @@ from sixfold.display.cluster_settings import (
     print_settings,
     settings_object,
 )
-from sixfold.display.output import confirm, console, json_result, print_json, print_lines
+from sixfold.display.output import confirm, console, json_result, print_json, print_lines, print_uncut
 from sixfold.engines import AuroraDefaults, EngineVersion, parse_engine, writer_connection_lines
 from sixfold.options import (
     AsJson,
+    Database,
     Deployment,
     NewCluster,
     NoWait,
     Yes,
     complete_cluster,
+    complete_source,
+    is_typed,
     resolve_cluster_name,
 )
 from volume.ids import MAIN_VOLUME
@@ -96,20 +101,27 @@ DeletionProtection = Annotated[
 
 
 def list_(deployment: Deployment, as_json: AsJson = False) -> None:
-    """List clusters and snapshots, with their source, expiry time and size.
+    """List clusters and snapshots, with their source, git branch, expiry time and size.
 
     Example:
         sixfold clusters list
     """
     with deployment.connect() as client:
-        found = client.clusters()
+        found, branches = client.clusters(), branch_states(client)
     if as_json:
-        print_json([cluster_object(each) for each in found])
-    else:
-        console.print(clusters_table(found))
+        print_json([cluster_object(each, branches.get(each.volume.name)) for each in found])
+        return
+    print_uncut(clusters_table(found, branches))
+    if any(branch.is_gone for branch in branches.values()):
+        console.out(f"`{deployment.command('clusters prune')}` deletes the clusters whose branches are gone.")
 
 
-def show(deployment: Deployment, name: OptionalName = MAIN_VOLUME, as_json: AsJson = False) -> None:
+def show(
+    deployment: Deployment,
+    name: OptionalName = MAIN_VOLUME,
+    database: Database = None,
+    as_json: AsJson = False,
+) -> None:
     """Show a cluster's addresses and settings.
 
     Example:
@@ -118,7 +130,7 @@ def show(deployment: Deployment, name: OptionalName = MAIN_VOLUME, as_json: AsJs
     with deployment.connect() as client:
         found = described(client, name)
         if as_json:
-            print_json(settings_object(found) | present_urls(client, found))
+            print_json(settings_object(found) | present_urls(client, found, database))
         else:
             print_settings(found)
 
@@ -135,9 +147,12 @@ def create(
     engine_version: EngineVersion = None,
     aurora_defaults: AuroraDefaults = False,
     capacity_options: CapacityOptions = NO_CAPACITY_OPTIONS,
+    database: Database = None,
     as_json: AsJson = False,
 ) -> None:
     """Create an empty cluster, with either engine and any version.
+
+    It has the database `main`, and that of --database.
 
     Example:
         sixfold clusters create shop --engine mysql
@@ -152,7 +167,11 @@ def create(
         result.update(engine=status.engine, endpoint=status.endpoint)
         label = parse_engine_name(status.engine).label
         console.out(f"Created the empty {label} cluster {new} in {time.monotonic() - started_s:.1f} s.")
-        print_lines(writer_connection_lines(status, deployment.data_dir))
+        if database is not None:
+            from sixfold.cluster_steps.databases import ensure_database  # other commands start sooner
+
+            ensure_database(deployment, status, database)
+        print_lines(writer_connection_lines(status, deployment.data_dir, database))
 
 
 def set_(
@@ -274,17 +293,24 @@ def restart(deployment: Deployment, name: Name, as_json: AsJson = False) -> None
 
 def reset(
     deployment: Deployment,
-    name: Annotated[str, _name(metavar="CLONE", help="The clone whose data is replaced.")],
+    context: typer.Context,
+    name: Annotated[str, _name(help="The cluster whose data is replaced.")],
+    source: Annotated[
+        str | None,
+        typer.Option(
+            "--from",
+            metavar="CLONE",
+            autocompletion=complete_source,
+            help="Take the data of this clone or snapshot, instead of the source's.",
+        ),
+    ] = None,
     prepare: Annotated[
         Path | None,
         typer.Option(
             metavar="FILE", help="Run this SQL script first, now and at later resets. Default: the last one."
         ),
     ] = None,
-    database: Annotated[
-        str | None,
-        typer.Option(metavar="NAME", help="The database in which the script begins. Default: the last one."),
-    ] = None,
+    database: Database = None,
     as_json: AsJson = False,
     yes: Yes = False,
     no_wait: NoWait = False,
@@ -292,17 +318,27 @@ def reset(
     """Replace a clone's data with the newest data of its source. Clients must reconnect.
 
     The clone keeps its addresses, instances and parameters. If it was created
-    with --prepare, that script runs again before anyone sees the new data.
+    with --prepare, that script runs again before anyone sees the new data. It
+    begins in the same database, unless you choose another; SIXFOLD_DATABASE
+    applies only to a new script. With --from, the command can also reset `main`.
 
     Example:
         sixfold clusters reset dev
+        sixfold clusters reset main --from dev
     """
+    if prepare is None and not is_typed(context, "database"):
+        database = None  # a variable must not move a stored script, which may mask data
+    if source is not None and (prepare or database or no_wait):
+        raise typer.BadParameter("--from runs no script, so it excludes --prepare, --database and --no-wait")
     with (
         json_result(as_json) as result,
         deployment.connect() as client,
         reporting_warnings(client, name, result),
     ):
-        result |= reset_clone(client, name, prepare, database, deployment, yes=yes, no_wait=no_wait)
+        if source is None:
+            result |= reset_clone(client, name, prepare, database, deployment, yes=yes, no_wait=no_wait)
+        else:
+            result |= reset_from(client, name, resolve_cluster_name(context, source), deployment, yes=yes)
 
 
 def delete(
@@ -332,6 +368,21 @@ def delete(
         )
         delete_cluster(client, name, deployment, accepts_loss=accepts_loss)
         console.out(f"Deleted {name}.")
+
+
+def prune(deployment: Deployment, yes: Yes = False, as_json: AsJson = False) -> None:
+    """Delete the clusters of `run --branch` whose branches git no longer has.
+
+    It lists them, and asks first. Without a terminal, it needs --yes. A cluster
+    stays if this machine cannot read its repository.
+
+    Example:
+        sixfold clusters prune
+    """
+    with json_result(as_json) as result, deployment.connect() as client:
+        result["deleted"], problems = prune_branches(client, deployment, yes=yes)
+    if problems:
+        raise CommandFailed("; ".join(problems))
 
 
 def events(

@@ -17,7 +17,7 @@ from sixfold.commands.extensions.extensions import add_extensions, open_writer
 from sixfold.commands.extensions.reindex import rebuild_stale_indexes
 from sixfold.commands.extensions.s3_access import requested_access, set_access, show_access
 from sixfold.display.output import console, json_result, new_table, print_json
-from sixfold.options import AsJson, Cluster, Deployment
+from sixfold.options import AsJson, Cluster, Database, Deployment
 from volume.ids import MAIN_VOLUME
 
 
@@ -42,9 +42,7 @@ def list_(deployment: Deployment, cluster: Cluster = MAIN_VOLUME, as_json: AsJso
 def add(
     deployment: Deployment,
     names: Annotated[list[str], typer.Argument(metavar="NAME...", help="The extensions, such as postgis.")],
-    database: Annotated[
-        str | None, typer.Option(metavar="NAME", help="The database to create them in. Default: main.")
-    ] = None,
+    database: Database = None,
     allow_older: Annotated[
         bool, typer.Option("--allow-older", help="Accept a package that needs an older minor release.")
     ] = False,

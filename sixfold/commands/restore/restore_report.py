@@ -58,6 +58,7 @@ def restore_and_report(
     deployment: Deployment,
     settings: Settings,
     key: KeySource | None,
+    database: str | None,
     *,
     take_over: bool,
     is_isolated: bool,
@@ -76,10 +77,14 @@ def restore_and_report(
             if copy.isolated and not is_isolated:
                 request = ChangeClusterRequest(name=copy.name, isolated=False)
                 copy = change_settings(client, request, is_here=deployment.control is None)
-        console.out(isolation_line(copy, deployment))
-        _print_result(found, deployment)
+        console.out(isolation_line(copy, deployment, new))
+        _print_result(found, deployment, database)
     if as_json:
-        more = {"isolated": copy.isolated, "switched_off": _switched_off(found), **urls_object(found, copy)}
+        more = {
+            "isolated": copy.isolated,
+            "switched_off": _switched_off(found),
+            **urls_object(found, copy, database),
+        }
         print_copy_json(new, found.restore.time_us, found, **more)
 
 
@@ -102,7 +107,7 @@ def _switched_off(status: ClusterStatus) -> list[str]:
     return [*([] if status.backup.url else ["backup"]), *_NOT_RESTORED]
 
 
-def _print_result(status: ClusterStatus, deployment: Deployment) -> None:
+def _print_result(status: ClusterStatus, deployment: Deployment, database: str | None) -> None:
     cluster, login = status.volume.name, login_of(status.instances)
     if status.restore.state != RestorePhase.COMPLETE:
         watch = deployment.command("status", cluster=cluster)
@@ -121,7 +126,7 @@ def _print_result(status: ClusterStatus, deployment: Deployment) -> None:
     data_dir = deployment.data_dir
     is_first = cluster == MAIN_VOLUME and deployment.control is None
     print_lines(
-        next_steps(data_dir.load(), data_dir, login)
+        next_steps(data_dir.load(), data_dir, login, database=database)
         if is_first
-        else writer_connection_lines(status, data_dir)
+        else writer_connection_lines(status, data_dir, database)
     )

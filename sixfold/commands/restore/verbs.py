@@ -19,7 +19,7 @@ from sixfold.display.way_back import print_way_back, way_back_object
 from sixfold.local.master_key import NO_KEY, KeyOptions, key_source
 from sixfold.local.options import BasePort, Copies, MySql, Postgres, Set, engine_options
 from sixfold.local.settings import Settings
-from sixfold.options import AsJson, At, Cluster, Deployment, complete_snapshot
+from sixfold.options import AsJson, At, Cluster, Database, Deployment, complete_snapshot
 from volume.ids import MAIN_VOLUME
 
 
@@ -100,6 +100,7 @@ def restore(
     postgres: Postgres = None,
     mysql: MySql = None,
     master_key: KeyOptions = NO_KEY,
+    database: Database = None,
     as_json: AsJson = False,
 ) -> None:
     """Restore a snapshot or a backup into a new cluster. With --at, do a point-in-time restore.
@@ -122,7 +123,9 @@ def restore(
     is_isolated = isolated is not False
     if url is None:
         clone_and_report(
-            CloneOptions(names[0], names[1], is_isolated=is_isolated), deployment, as_json=as_json
+            CloneOptions(names[0], names[1], database=database, is_isolated=is_isolated),
+            deployment,
+            as_json=as_json,
         )
         return
     # Imported only here, so that the other commands start sooner.
@@ -136,6 +139,7 @@ def restore(
             deployment,
             settings,
             key,
+            database,
             take_over=take_over,
             is_isolated=is_isolated,
             as_json=as_json,

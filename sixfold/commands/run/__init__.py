@@ -1,1 +1,1 @@
-"""`sixfold run`: runs a program with a temporary cluster."""
+"""`sixfold run`: runs a program with a temporary or a lasting cluster."""

@@ -56,9 +56,13 @@ def exiting_on_signals() -> Iterator[None]:
     try:
         yield
     except CtrlC:
-        signal.signal(signal.SIGINT, signal.SIG_DFL)
-        signal.raise_signal(signal.SIGINT)
-        sys.exit(_SIGNALLED + signal.SIGINT)  # the first process of a container cannot signal itself
+        die_of_sigint()
+
+
+def die_of_sigint() -> NoReturn:
+    signal.signal(signal.SIGINT, signal.SIG_DFL)
+    signal.raise_signal(signal.SIGINT)
+    sys.exit(_SIGNALLED + signal.SIGINT)  # the first process of a container cannot signal itself
 
 
 def run_child(

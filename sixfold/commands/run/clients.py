@@ -30,9 +30,14 @@ _PROGRAMS: Final = {
 
 
 @contextmanager
-def with_clients(cluster: RunningCluster, environment: Mapping[str, str]) -> Iterator[dict[str, str]]:
-    """Yield the environment with the clients, whose directory is removed however this process exits."""
-    bindir = _bindir(cluster)
+def with_clients(
+    cluster: RunningCluster, environment: Mapping[str, str], bindir: str | None
+) -> Iterator[dict[str, str]]:
+    """Yield the environment with the clients, whose directory is removed however this process exits.
+
+    Without a `bindir`, it asks the cluster for its version.
+    """
+    bindir = _bindir(cluster) if bindir is None else bindir
     folder = Path(tempfile.mkdtemp(prefix="sixfold-clients-"))
     with cleanup_process(shlex.join(["rm", "-rf", str(folder)])):
         yield add_clients(folder, cluster.engine, bindir, environment)
@@ -63,7 +68,6 @@ def _write(file: Path, content: bytes, mode: int) -> None:
 
 
 def _bindir(cluster: RunningCluster) -> str:
-    """This process opens no connection itself, because gRPC's threads would take the signals for the program."""
     if cluster.commands.is_temporary:
         instances = cluster.first_status()["instances"]
     else:  # a clone token may not use `status`

@@ -13,7 +13,6 @@ from sixfold.options import Deployment
     [
         (clone, {"reuse": True, "at": "10:00"}),
         (clone, {"reuse": True, "upgrade": "18"}),
-        (clone, {"database": "shop"}),
         (create, {"role": "admin", "clones_of": "main"}),
         (create, {"role": "operator", "max_clones": 1}),
         (create, {"max_ttl": "1 day"}),

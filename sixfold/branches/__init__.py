@@ -1,0 +1,1 @@
+"""The clusters of git branches, for `run --branch` and `clusters`."""
