@@ -17,7 +17,7 @@ pytestmark = pytest.mark.long
 
 def _run(script: str, cwd: Path) -> str:
     """Run a script in one shell, up to its first failure, and stop what it has left running. Returns its output."""
-    settings = ("SIXFOLD_", "PG", "MAKE", "ARGS")  # the last two come from `make test-long`
+    settings = ("SIXFOLD_", "PG", "GIT_", "MAKE", "ARGS")  # the last two come from `make test-long`
     environment = {name: value for name, value in os.environ.items() if not name.startswith(settings)}
     environment["PATH"] = f"{Path(sys.executable).parent}:{environment['PATH']}"
     environment["PYTHONPATH"] = str(ROOT)
@@ -66,4 +66,6 @@ def test_the_tutorial(tmp_path: Path) -> None:
     assert re.search(r"pg_is_in_recovery *\n-+\n t\n", printed)
     assert re.findall(r"count *\n-+\n +(\d+)\n", printed) == ["1001", "1001", "1001", "1001", "1002"]
     assert re.findall(r"^cluster main .* writer (\w+)", printed, re.MULTILINE) == ["db1", "db2"]
+    assert re.findall(r"^ id \| item \| (\w+) *$", printed, re.MULTILINE) == ["note", "price", "price"]
+    assert re.search(r"feature/notes \(gone\)", printed) and "Deleted feature-notes-" in printed
     assert not (tmp_path / "sixfold-tutorial").exists()

@@ -89,6 +89,7 @@ _NOT_READ: Final = frozenset(
         "COMMAND",
         "COMMANDLINE",
         "DB",
+        "HEAD",
         "SC_PAGE_SIZE",
         "SC_PHYS_PAGES",
         "NONE",

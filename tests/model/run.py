@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from random import Random
 
+import tests.model.branch_operations
 import tests.model.copy_operations
 import tests.model.history_operations
 import tests.model.import_operations

@@ -1,6 +1,7 @@
 """Writes and runs a user's pytest suite."""
 
 import re
+import subprocess
 from pathlib import Path
 from typing import Final
 
@@ -15,6 +16,16 @@ def sql(target, statement):
         cursor.execute(statement)
         return cursor.description and cursor.fetchone()[0]
 """
+
+
+def finish(process: subprocess.Popen[str], status: int = 0) -> str:
+    output, _ = process.communicate()
+    assert process.returncode == status, output
+    return output
+
+
+def until_line(process: subprocess.Popen[str], line: str) -> None:
+    assert f"{line}\n" in iter(process.stdout.readline, "")
 
 
 class Suite:

@@ -66,7 +66,9 @@ def open_branch(
         name, is_new = _cluster_of(client, branch), False
         if name is None:
             link = Link(branch.cluster_name(taken), branch)
-            request = MakeClusterRequest(name=link.cluster, source=source, record=[link.record()])
+            request = MakeClusterRequest(
+                name=link.cluster, source=source or MAIN_VOLUME, record=[link.record()]
+            )
             is_new = _create(client, request, lambda: _cluster_of(client, branch) is not None)
             name = link.cluster if is_new else str(_cluster_of(client, branch))
         shown = "".join(letter if letter.isprintable() else "?" for letter in branch.name)
@@ -80,7 +82,9 @@ def open_named(deployment: Deployment, name: str, source: str | None, database: 
         def exists() -> bool:
             return any(cluster.name == name for cluster in client.describe())
 
-        is_new = not exists() and _create(client, MakeClusterRequest(name=name, source=source), exists)
+        is_new = not exists() and _create(
+            client, MakeClusterRequest(name=name, source=source or MAIN_VOLUME), exists
+        )
         return _open(client, deployment, name, source, database, "", is_new=is_new)
 
 
@@ -100,9 +104,8 @@ def _cluster_of(client: ControlClient, branch: Branch) -> str | None:
 
 def _create(client: ControlClient, request: MakeClusterRequest, exists: Callable[[], bool]) -> bool:
     """Return False if another run has created the clone first."""
-    request.source = request.source or MAIN_VOLUME
     request.capacity.CopyFrom(Capacity(min_acu=0, pause_after_s=PAUSE_AFTER_S))
-    described(client, request.source)
+    described(client, request.source)  # its error says that a cluster is missing, not a volume
     catch_up(client, request.source)
     try:
         make_cluster(client, request)

@@ -34,6 +34,9 @@ def test_every_name_of_an_allowed_command_is_checked(command: str) -> None:
         "clusters create shop",
         "clusters set --deletion-protection",
         "clone dev --prepare mask.sql --no-wait",
+        "clusters prune --yes",
+        "run --branch -- true",
+        "run --cluster main -- true",
     ],
 )
 def test_other_commands_are_refused(words: str, tmp_path: Path, monkeypatch) -> None:
