@@ -28,7 +28,7 @@ def cluster(request, tmp_path_factory):
     made = Cluster(tmp_path_factory.mktemp("reset"), engine=request.param)
     try:
         is_postgres = request.param is EngineName.POSTGRES
-        made.up("--readers", "0", *["--set=max_prepared_transactions=2"] * is_postgres)
+        made.up("--copies", "1", *["--set=max_prepared_transactions=2"] * is_postgres)
         made.must("sql", "CREATE TABLE people (id int PRIMARY KEY, email varchar(50)); CREATE USER clerk")
         yield made
     finally:

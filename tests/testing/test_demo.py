@@ -10,7 +10,6 @@ import pytest
 
 from bench.recording import PAGE, Line, svg, with_output
 from sixfold.commands.demo.client import Client
-from sixfold.testing import temporary_cluster
 from tests.harness.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(300)
@@ -66,8 +65,8 @@ def test_ctrl_c_during_the_failover_leaves_nothing(programs) -> None:
 
 
 @pytest.mark.long
-def test_the_client_notices_missing_rows() -> None:
-    with temporary_cluster() as cluster:
+def test_the_client_notices_missing_rows(running) -> None:
+    with running("postgres").clone() as cluster:
         cluster.run("sql", "CREATE TABLE orders (id int)")
         with Client(cluster, first_id=1) as client:
             client.wait_for_rows(5)

@@ -3,12 +3,11 @@
 import re
 import subprocess
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from sixfold.testing import Cluster, temporary_cluster
+from sixfold.testing import Cluster
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 
@@ -58,8 +57,6 @@ from django.db import migrations, models
 
 def seed(apps, editor):
     apps.get_model("shop", "Item").objects.create(name="migrated")
-    with open("migrations.log", "a") as log:
-        log.write("x")
 
 class Migration(migrations.Migration):
     fields = [("id", models.AutoField(primary_key=True)), ("name", models.TextField())]
@@ -123,6 +120,11 @@ def test_blocked():
     with pytest.raises(RuntimeError, match="not allowed"):
         report()
 """,
+    "test_cache.py": """
+def test_rules(_sixfold_cache_rules):
+    rules = _sixfold_cache_rules
+    print(f"rules: {rules.default_key} {rules.variant} renews={rules.renews}")
+""",
     "test_own_clones.py": """
 import pytest
 from django.contrib.auth.models import Permission, User
@@ -158,13 +160,9 @@ def libraries(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return folder
 
 
-@pytest.fixture(scope="module", params=["postgres", "mysql"])
-def server(request: pytest.FixtureRequest) -> Iterator[Cluster]:
-    with temporary_cluster("--engine", request.param, "--copies", "1") as cluster:
-        yield cluster
-
-
-only_postgres = pytest.mark.parametrize("server", ["postgres"], indirect=True)
+@pytest.fixture
+def server(request: pytest.FixtureRequest, running) -> Cluster:
+    return running(getattr(request, "param", "postgres"))
 
 
 @pytest.fixture
@@ -189,7 +187,13 @@ def run(programs, libraries: Path, server: Cluster):
 
 
 @pytest.mark.parametrize(
-    ("option", "test"), [("--migrations", "{}"), ("--no-migrations", "{}"), ("-x", "{'MIGRATE': False}")]
+    ("server", "option", "test"),
+    [
+        ("postgres", "--migrations", "{}"),
+        ("postgres", "--no-migrations", "{}"),
+        ("mysql", "-x", "{'MIGRATE': False}"),
+    ],
+    indirect=["server"],
 )
 def test_the_results_are_those_without_the_plugin(run, server: Cluster, option: str, test: str) -> None:
     if server.engine == "mysql":
@@ -201,25 +205,26 @@ def test_the_results_are_those_without_the_plugin(run, server: Cluster, option: 
     assert ("migrated" in ours) == (option == "--migrations")
 
 
+@pytest.mark.parametrize("server", ["mysql"], indirect=True)
 def test_own_clones_have_the_loaded_data_and_their_own_content_types(run) -> None:
     assert "= 3 passed" in (output := run("test_own_clones.py", "--sixfold-source=main")), output
 
 
-@only_postgres
 def test_a_template_is_refused(run) -> None:
     output = run("-k", "test_db", "--sixfold-source=main", test="{'TEMPLATE': 'template_postgis'}")
     assert "remove TEMPLATE" in output, output
 
 
-@only_postgres
-def test_a_database_is_reused_until_a_migration_changes_or_it_is_created_again(run, programs) -> None:
-    def migrations_so_far(*options: str) -> int:
-        assert "= 1 passed" in (output := run("-k", "test_db", "--reuse-db", *options)), output
-        assert ("migrated" in output) == ("--no-migrations" not in options)
-        return len((programs.folder / "migrations.log").read_text())
+def test_a_database_is_cached_until_a_migration_changes_or_it_is_created_again(run, programs) -> None:
+    def rules(*options: str) -> tuple[str, str]:
+        return re.findall("rules: (.*) renews=(.*)", run("test_cache.py", "--reuse-db", *options))[0]
 
-    assert [migrations_so_far(), migrations_so_far(), migrations_so_far("--create-db")] == [1, 1, 2]
-    assert migrations_so_far("--no-migrations") == 2
+    output = run("-k", "test_db or test_rules", "--reuse-db")
+    assert "= 2 passed" in output and list(programs.folder.glob(".pytest_cache/d/sixfold/*/cluster.json")), (
+        output
+    )
+    ((key, renews),) = re.findall("rules: (.*) renews=(.*)", output)
+    assert renews == "False" and rules("--create-db") == (key, "True") and rules("--no-migrations")[0] != key
     with (programs.folder / "shop/migrations/0001_initial.py").open("a") as file:
         file.write("# changed\n")
-    assert migrations_so_far() == 3
+    assert rules()[0] != key

@@ -6,7 +6,6 @@ import re
 import pytest
 
 from runtime.programs import MYSQL
-from sixfold.testing import temporary_cluster
 from tests.harness.wheel import ROOT
 
 _SETTINGS = """
@@ -35,9 +34,9 @@ class Second(First):
 
 @pytest.mark.long
 @pytest.mark.timeout(300)
-def test_parallel_tests_pass_with_the_setting_of_the_guide(programs, tmp_path) -> None:
+def test_parallel_tests_pass_with_the_setting_of_the_guide(programs, running, tmp_path) -> None:
     (setting,) = re.findall(r"```ini\n(.*?)```", (ROOT / "docs/guides/testing.md").read_text(), re.DOTALL)
-    with temporary_cluster("--engine", "mysql") as cluster:
+    with running("mysql").clone() as cluster:
         for name, text in {
             "my.cnf": setting,
             "settings.py": _SETTINGS.format(cluster),

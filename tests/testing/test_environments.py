@@ -21,12 +21,12 @@ INSTALLED_APPS = ["django.contrib.contenttypes", "django.contrib.auth"]
 DATABASES = {"default": {"ENGINE": f"django.db.backends.{os.environ['BACKEND']}", "NAME": "real", "HOST": "/nowhere"}}
 """
 
-_MYSQL = """
-import pytest
+_OPTIONS = """
+import os, pytest
 
 @pytest.fixture(scope="session")
 def sixfold_options():
-    return ["--engine", "mysql", "--copies", "1"]
+    return ["--engine", os.environ["BACKEND"], "--copies", "1"]
 """
 
 _DJANGO_TESTS = """
@@ -103,5 +103,5 @@ def test_pytest_django(python: Path, tmp_path: Path, backend: str, count: int) -
     (tmp_path / "settings.py").write_text(_SETTINGS)
     (tmp_path / "test_mine.py").write_text(_DJANGO_TESTS)
     conftest = 'pytest_plugins = ["sixfold.testing.django"]\n'
-    (tmp_path / "conftest.py").write_text(conftest + _MYSQL * (backend == "mysql"))
+    (tmp_path / "conftest.py").write_text(conftest + _OPTIONS)
     assert f"= {count} passed in" in _run(python, tmp_path, "-m", "pytest", "--ds=settings", BACKEND=backend)

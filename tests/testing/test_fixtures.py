@@ -44,22 +44,20 @@ def test_a_failed_start_says_why_and_leaves_nothing(tmp_path: Path, monkeypatch:
 
 
 @pytest.mark.long
-def test_a_clone_goes_back_and_forward_and_its_reader_takes_over() -> None:
-    with temporary_cluster() as cluster:
-        cluster.run("sql", stdin="CREATE TABLE t AS SELECT 1 AS n;")
-        with cluster.clone() as clone:
-            first = clone.now()
-            clone.run("sql", "UPDATE t SET n = 2")
-            for moment, expected in [(first, 1), (clone.now(), 2)]:
-                clone.backtrack(moment)
-                with clone.connect() as session:
-                    assert session.execute("TABLE t").fetchall() == [(expected,)]
-            clone.run("instances", "add")
-            old = clone.writer()["pid"]
-            clone.kill_writer(wait=False)
-            clone.wait_for_writer()
-            assert clone.writer()["pid"] != old
-        assert clone.name not in cluster.run("clusters")
+def test_a_clone_goes_back_and_forward_and_its_reader_takes_over(running) -> None:
+    with (cluster := running("postgres")).clone() as clone:
+        first = clone.now()
+        clone.run("sql", "UPDATE t SET n = 2")
+        for moment, expected in [(first, 1), (clone.now(), 2)]:
+            clone.backtrack(moment)
+            with clone.connect() as session:
+                assert session.execute("TABLE t").fetchall() == [(expected,)]
+        clone.run("instances", "add")
+        old = clone.writer()["pid"]
+        clone.kill_writer(wait=False)
+        clone.wait_for_writer()
+        assert clone.writer()["pid"] != old
+    assert clone.name not in cluster.run("clusters")
 
 
 _CHANGING_SOURCE = """
@@ -70,7 +68,8 @@ pytest_plugins = ["sixfold.testing.fixtures"]
 
 @pytest.fixture(scope="session")
 def sixfold_options():
-    return {"mysql": ["--engine", "mysql"], "postgres": ["--set", "synchronous_commit=off"]}[os.environ["ENGINE"]]
+    options = {"mysql": ["--engine", "mysql"], "postgres": ["--set", "synchronous_commit=off"]}
+    return ["--copies", "1", *options[os.environ["ENGINE"]]]
 
 def sql(cluster, statement):
     with cluster.connect() as db, db.cursor() as cursor:
@@ -111,8 +110,8 @@ def test_a_test_sees_a_change_of_its_source_and_no_clone_is_left(programs, tmp_p
 
 
 @pytest.mark.long
-def test_a_spare_clone_is_used_unless_it_has_failed_or_a_command_has_run() -> None:
-    with temporary_cluster() as cluster, ClonePool(cluster) as pool:
+def test_a_spare_clone_is_used_unless_it_has_failed_or_a_command_has_run(running) -> None:
+    with ClonePool(cluster := running("postgres")) as pool:
 
         def gets_a_spare() -> bool:
             spares = [each.name for each in pool._spares]
@@ -137,7 +136,7 @@ pytest_plugins = ["sixfold.testing.fixtures"]
 
 @pytest.fixture(scope="session")
 def sixfold_options():
-    return ["--engine", "mysql"]
+    return ["--engine", "mysql", "--copies", "1"]
 
 def test_a_crash_and_a_backtrack(sixfold_clone):
     with sixfold_clone.connect() as db, db.cursor() as cursor:
@@ -174,6 +173,10 @@ pytest_plugins = ["sixfold.testing.fixtures"]
 @pytest.fixture(scope="session", params=["16", "18"])
 def sixfold_engine_version(request):
     return request.param
+
+@pytest.fixture(scope="session")
+def sixfold_options():
+    return ["--copies", "1"]
 
 def test_version(sixfold_clone, sixfold_engine_version):
     with sixfold_clone.connect() as session:

@@ -2,21 +2,15 @@
 
 import json
 import re
-from collections.abc import Iterator
 
 import pytest
 
-from sixfold.testing import Cluster, temporary_cluster
+from sixfold.testing import Cluster
 from sixfold.testing.drivers import DRIVERS, rows
 from tests.harness.waiting import wait_until
 from tests.testing.suites import PLUGIN
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(400)]
-
-_ROLE = {
-    "postgres": "CREATE ROLE app LOGIN; GRANT ALL ON t TO app",
-    "mysql": "CREATE USER app; GRANT ALL ON main.* TO app",
-}
 
 _PREPARE = """
 @pytest.fixture(scope="session")
@@ -62,12 +56,9 @@ def test_drills_reach_only_the_clone(sixfold_clone, request):
 """
 
 
-@pytest.fixture(scope="module", params=list(_ROLE))
-def source(request: pytest.FixtureRequest) -> Iterator[Cluster]:
-    with temporary_cluster("--engine", request.param, "--copies", "1") as cluster:
-        cluster.run("sql", stdin=f"CREATE TABLE t AS SELECT 1 AS n; {_ROLE[request.param]};")
-        cluster.run("snapshots", "create", "monday")
-        yield cluster
+@pytest.fixture(params=["postgres", "mysql"])
+def source(request: pytest.FixtureRequest, running) -> Cluster:
+    return running(request.param)
 
 
 def _clones(source: Cluster) -> list[dict]:

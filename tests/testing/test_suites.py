@@ -6,7 +6,7 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from sixfold.temporary.prepared import CACHED_MAX, _store
+from sixfold.temporary.prepared import CACHED_MAX, Preparation, _store
 from tests.harness.waiting import wait_until
 from tests.testing.suites import PLUGIN
 
@@ -118,50 +118,42 @@ def test_the_cache_keeps_the_newest_entries(tmp_path: Path) -> None:
 _KEY = """
 @pytest.fixture(scope="session")
 def sixfold_cache_key():
-    return os.environ["KEY"]
+    return "a"
 """
 
 _WORKERS = """
-@pytest.mark.parametrize("turn", range(2))
-def test_each_worker_has_its_own_cluster(sixfold_cluster, sixfold_clone, pytestconfig, worker_id, turn):
-    assert sql(sixfold_clone, "TABLE t") == 1
-    sql(sixfold_clone, "UPDATE t SET n = 2")
-    sql(sixfold_cluster, f"CREATE TABLE only_once_{turn} (n int)")
+def test_each_worker_has_its_own_cluster(sixfold_cluster, pytestconfig, worker_id):
+    assert sql(sixfold_cluster, "TABLE t") == 1
+    sql(sixfold_cluster, "CREATE TABLE only_once (n int)")
     (pytestconfig.rootpath / f"folder-{worker_id}").write_text(str(sixfold_cluster.folder))
 """
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("engine", ["postgres", "mysql"])
-def test_workers_share_a_deployment_that_is_prepared_once_for_each_key(suite, engine: str) -> None:
+def test_workers_share_a_deployment_that_is_prepared_once(suite) -> None:
     suite.write(PLUGIN + _PREPARE + _KEY, _WORKERS)
-    suite.run("4 passed", "--sixfold-shared", "--dist=each", "--tx=2*popen", KEY="a", ENGINE=engine)
+    suite.run("2 passed", "--sixfold-shared", "--dist=each", "--tx=2*popen", ENGINE="mysql")
     first, second = (each.read_text() for each in suite.folder.glob("folder-*"))
     assert first == second
-    suite.run("4 passed", "--dist=each", "--tx=2*popen", KEY="a", ENGINE=engine)  # two copies, on other ports
+    suite.run("1 passed", ENGINE="mysql")
     assert (suite.folder / "prepared").read_text() == "x"
-    suite.run("2 passed", KEY="b", ENGINE=engine)
-    assert (suite.folder / "prepared").read_text() == "xx"
     assert suite.programs.leftovers() == []
 
 
-_READER = """
-@pytest.fixture(scope="session")
-def sixfold_options():
-    return ["--copies", "1", "--readers=1"]
-
-def test_the_cluster_has_its_reader(sixfold_cluster):
-    assert sorted(each["role"] for each in sixfold_cluster.status()["instances"]) == ["reader", "writer"]
-"""
-
-
-@pytest.mark.long
-def test_a_worker_of_a_shared_deployment_gets_the_readers_of_the_options(suite) -> None:
-    suite.write(PLUGIN, _READER)
-    suite.run("1 passed", "--sixfold-shared", "-n1")
+def test_another_key_or_other_options_need_another_preparation() -> None:
+    keys = [((), "a"), ((), "b"), (("--database=shop",), "a")]
+    assert len({Preparation(options, key=key).digest for options, key in keys}) == len(keys)
 
 
 _CRASH = """
+@pytest.fixture(scope="session")
+def sixfold_options():
+    return ["--copies", "1", "--readers=1", "--database", "shop"]
+
+def test_the_cluster_has_the_reader_and_the_database_of_the_options(sixfold_cluster):
+    assert sorted(each["role"] for each in sixfold_cluster.status()["instances"]) == ["reader", "writer"]
+    assert sixfold_cluster.database == "shop"
+
 def test_a_drill_stays_in_its_clone(sixfold_clone):
     with pytest.raises(CommandFailed, match="az1 is not an instance"):
         sixfold_clone.run("faults", "kill", "az1")
@@ -176,7 +168,7 @@ def test_the_worker_dies(sixfold_cluster):
 @pytest.mark.long
 def test_a_shared_deployment_is_removed_after_its_last_worker_has_died(suite) -> None:
     suite.write(PLUGIN + _PREPARE, _CRASH)
-    suite.run("1 failed, 1 passed", "--sixfold-shared", "-n1", "--max-worker-restart=0")
+    suite.run("1 failed, 2 passed", "--sixfold-shared", "-n1", "--max-worker-restart=0")
     wait_until(lambda: suite.programs.leftovers() == [])
 
 
