@@ -35,6 +35,10 @@ def cluster(request, tmp_path_factory):
         made.down()
 
 
+_only_postgres = pytest.mark.parametrize("cluster", [EngineName.POSTGRES], indirect=True)
+"""For a test of the command or the scheduler, which treat both engines alike."""
+
+
 def _set_emails(cluster, *emails):
     values = ", ".join(f"({id}, '{email}')" for id, email in enumerate(emails))
     cluster.must("sql", f"DELETE FROM people; INSERT INTO people VALUES {values}")
@@ -96,8 +100,8 @@ def test_nobody_sees_the_data_before_the_script(cluster, tmp_path):
 
     _set_emails(cluster, "secret", "secret", "secret")
     script.write_text("UPDATE people SET email = 'half'; SELECT no_such_column;")
-    for words in (("clusters", "reset", "masked"), ("clone", "never")):
-        assert "nothing was changed" in cluster.run(*words, "--prepare", str(script)).stderr
+    words = ("clusters", "reset", "masked") if is_postgres else ("clone", "never")
+    assert "nothing was changed" in cluster.run(*words, "--prepare", str(script)).stderr
     assert _query(cluster, "masked") == ["masked"] * 2
     cluster.must("clusters", "reset", "masked")
     assert _query(cluster, "masked") == ["masked"] * 3
@@ -177,11 +181,11 @@ def test_only_administrators_reach_the_script_and_a_cancellation_leaves_nothing(
     cluster.until(lambda: _names(cluster) == set())
 
 
+@_only_postgres
 def test_only_the_command_runs_a_script_that_includes_a_file(cluster, tmp_path):
     _set_emails(cluster, "secret")
     (included := tmp_path / "included.sql").write_text("UPDATE people SET email = 'included';\n")
-    include = r"\i" if cluster.engine is EngineName.POSTGRES else "source"
-    (script := tmp_path / "mask.sql").write_text(f"{include} {included}\n")
+    (script := tmp_path / "mask.sql").write_text(f"\\i {included}\n")
     assert "omit --no-wait" in cluster.run("clone", "own", "--prepare", str(script), "--no-wait").stderr
     cluster.must("clone", "own", "--prepare", str(script))
     assert _query(cluster, "own") == ["included"] and operations_of(cluster)[-1].in_command
@@ -189,6 +193,7 @@ def test_only_the_command_runs_a_script_that_includes_a_file(cluster, tmp_path):
     cluster.must("clusters", "delete", "own")
 
 
+@_only_postgres
 def test_a_schedule_refreshes_a_prepared_clone(cluster, tmp_path):
     _set_emails(cluster, "secret")
     (script := tmp_path / "mask.sql").write_text("UPDATE people SET email = concat(length(email), '*');")
@@ -237,7 +242,6 @@ def _add_database(cluster, name):
 
 def test_a_script_keeps_its_database_and_the_others_are_reported(cluster, tmp_path):
     is_postgres, script = cluster.engine is EngineName.POSTGRES, tmp_path / "mask.sql"
-    use, quit = (r"\c", r"\q") if is_postgres else ("use", "exit")
     for name in ("shop", "crm"):
         _add_database(cluster, name)
     insert = "INSERT INTO people VALUES (2, 'pending')"
@@ -260,15 +264,13 @@ def test_a_script_keeps_its_database_and_the_others_are_reported(cluster, tmp_pa
 
     mask, reset = "-- mask\rBEGIN; UPDATE people SET email = 'masked';\r", ("clusters", "reset")
     assert run(mask, "clone", "--database", "shop") == ("masked", ["crm", "main"], False)
-    assert run(f"{mask}{use} crm\rTRUNCATE people; DROP DATABASE main", *reset) == ("masked", [], False)
-    assert run(f"{mask}{quit}\r", *reset) == ("masked", ["crm", "main"], True)
-    assert run("ALTER TABLE people DROP email", *reset, "--database", "crm") == (
-        "secret",
-        ["main", "shop"],
-        False,
-    )
-    refused = cluster.run(*reset, "two", "--database", "absent")
-    assert "absent" in refused.stderr and "nothing was changed" in refused.stderr
+    if is_postgres:
+        assert run(f"{mask}\\c crm\rTRUNCATE people; DROP DATABASE main", *reset) == ("masked", [], False)
+        refused = cluster.run(*reset, "two", "--database", "absent")
+        assert "absent" in refused.stderr and "nothing was changed" in refused.stderr
+    else:
+        script_in_client = "ALTER TABLE people DROP email;\rexit\r"
+        assert run(script_in_client, *reset, "--database", "crm") == ("secret", ["main", "shop"], True)
     cluster.must("clusters", "delete", "two")
     _execute(cluster, "shop", rollback)
     _execute(cluster, "main", "DROP DATABASE shop", "DROP DATABASE crm")

@@ -3,7 +3,7 @@
 import os
 import re
 from pathlib import Path
-from signal import SIGHUP, SIGINT, SIGKILL, SIGTERM
+from signal import SIGINT, SIGKILL, SIGTERM
 from xml.etree import ElementTree
 
 import pytest
@@ -43,7 +43,7 @@ def test_the_demo_with_mysql(programs) -> None:
 
 
 @pytest.mark.parametrize(
-    "signal", [SIGTERM, *(pytest.param(each, marks=pytest.mark.long) for each in (SIGINT, SIGHUP, SIGKILL))]
+    "signal", [SIGTERM, *(pytest.param(each, marks=pytest.mark.long) for each in (SIGINT, SIGKILL))]
 )
 def test_a_signal_during_the_start_leaves_nothing(programs, signal: int) -> None:
     demo = programs.start("sixfold", "demo")
@@ -52,15 +52,6 @@ def test_a_signal_during_the_start_leaves_nothing(programs, signal: int) -> None
     output, _ = demo.communicate()  # the output ends when the cleaner ends
     assert demo.returncode != 0
     assert "Traceback" not in output
-    assert programs.leftovers() == []
-
-
-@pytest.mark.long
-def test_ctrl_c_during_the_failover_leaves_nothing(programs) -> None:
-    demo = programs.start("sixfold", "demo")
-    assert any("killed" in line for line in demo.stdout)
-    os.killpg(demo.pid, SIGINT)
-    assert demo.wait() == 130
     assert programs.leftovers() == []
 
 

@@ -205,7 +205,6 @@ def test_the_results_are_those_without_the_plugin(run, server: Cluster, option: 
     assert ("migrated" in ours) == (option == "--migrations")
 
 
-@pytest.mark.parametrize("server", ["mysql"], indirect=True)
 def test_own_clones_have_the_loaded_data_and_their_own_content_types(run) -> None:
     assert "= 3 passed" in (output := run("test_own_clones.py", "--sixfold-source=main")), output
 

@@ -14,23 +14,13 @@ from tests.harness.wheel import ROOT, build_wheel
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 
 _SETTINGS = """
-import os, pymysql
-pymysql.install_as_MySQLdb()
 SECRET_KEY = "unused"
 INSTALLED_APPS = ["django.contrib.contenttypes", "django.contrib.auth"]
-DATABASES = {"default": {"ENGINE": f"django.db.backends.{os.environ['BACKEND']}", "NAME": "real", "HOST": "/nowhere"}}
-"""
-
-_OPTIONS = """
-import os, pytest
-
-@pytest.fixture(scope="session")
-def sixfold_options():
-    return ["--engine", os.environ["BACKEND"], "--copies", "1"]
+DATABASES = {"default": {"ENGINE": "django.db.backends.postgresql", "NAME": "real", "HOST": "/nowhere"}}
 """
 
 _DJANGO_TESTS = """
-import os, pytest
+import pytest
 from django.contrib.auth.models import Permission, User
 from django.db import connection
 from django.test import TestCase
@@ -57,10 +47,9 @@ def test_a_marked_test_in_a_clone(sixfold_clone):
 def test_in_a_clone(sixfold_clone):
     writes_alone()
 
-if os.environ["BACKEND"] == "postgresql":
-    def test_in_a_database(sixfold_database):
-        writes_alone()
-        assert connection.settings_dict["NAME"] == sixfold_database.database
+def test_in_a_database(sixfold_database):
+    writes_alone()
+    assert connection.settings_dict["NAME"] == sixfold_database.database
 """
 
 
@@ -98,10 +87,9 @@ def test_the_examples_pass_with_the_lowest_versions(python: Path, tmp_path: Path
     assert list(python.parents[1].glob("lib/*/site-packages/sixfold/py.typed"))
 
 
-@pytest.mark.parametrize(("backend", "count"), [("postgresql", 6), ("mysql", 5)])
-def test_pytest_django(python: Path, tmp_path: Path, backend: str, count: int) -> None:
+def test_pytest_django(python: Path, tmp_path: Path, running) -> None:
     (tmp_path / "settings.py").write_text(_SETTINGS)
     (tmp_path / "test_mine.py").write_text(_DJANGO_TESTS)
-    conftest = 'pytest_plugins = ["sixfold.testing.django"]\n'
-    (tmp_path / "conftest.py").write_text(conftest + _OPTIONS)
-    assert f"= {count} passed in" in _run(python, tmp_path, "-m", "pytest", "--ds=settings", BACKEND=backend)
+    (tmp_path / "conftest.py").write_text('pytest_plugins = ["sixfold.testing.django"]\n')
+    words = ("-m", "pytest", "--ds=settings", "--sixfold-source=main")
+    assert "= 6 passed in" in _run(python, tmp_path, *words, SIXFOLD_DIR=str(running("postgres").folder))

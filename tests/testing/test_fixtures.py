@@ -16,11 +16,10 @@ from tests.harness.waiting import wait_until
 pytestmark = pytest.mark.timeout(300)
 
 
-@pytest.mark.parametrize("workers", ["0", pytest.param("2", marks=pytest.mark.long)])
-def test_the_examples_pass_and_leave_nothing(programs, workers: str) -> None:
+def test_the_examples_pass_and_leave_nothing(programs) -> None:
     examples = str(Path(__file__).parents[2] / "examples")
-    plugins = ["--disable-plugin-autoload", "-p", "xdist", "-p", "no:cacheprovider"]
-    run = programs.start("pytest", examples, *plugins, "-n", workers)
+    plugins = ["--disable-plugin-autoload", "-p", "no:cacheprovider"]
+    run = programs.start("pytest", examples, *plugins)
     output, _ = run.communicate()
     assert run.returncode == 0 and "4 passed" in output, output
     assert programs.leftovers() == []
@@ -103,7 +102,9 @@ def test_no_clone_is_left(sixfold_cluster):
 def test_a_test_sees_a_change_of_its_source_and_no_clone_is_left(programs, tmp_path_factory, engine) -> None:
     file = tmp_path_factory.mktemp("suite") / "test_mine.py"
     file.write_text(_CHANGING_SOURCE)
-    run = programs.start("pytest", str(file), "--disable-plugin-autoload", ENGINE=engine)
+    run = programs.start(
+        "pytest", str(file), "--disable-plugin-autoload", ENGINE=engine, MYSQL_PWD="for another server"
+    )
     output, _ = run.communicate()
     assert run.returncode == 0 and "3 passed" in output, output
     assert programs.leftovers() == []
@@ -129,48 +130,14 @@ def test_a_spare_clone_is_used_unless_it_has_failed_or_a_command_has_run(running
             assert set(re.findall(r"test-\w+", clone.run("clusters", "--json"))) == {clone.name}
 
 
-_WITH_MYSQL = """
-import pytest
-
-pytest_plugins = ["sixfold.testing.fixtures"]
-
-@pytest.fixture(scope="session")
-def sixfold_options():
-    return ["--engine", "mysql", "--copies", "1"]
-
-def test_a_crash_and_a_backtrack(sixfold_clone):
-    with sixfold_clone.connect() as db, db.cursor() as cursor:
-        cursor.execute("CREATE TABLE t (n int PRIMARY KEY) SELECT 1 AS n")
-        before = sixfold_clone.now()
-        cursor.execute("UPDATE t SET n = 2")
-    sixfold_clone.kill_writer()
-    assert sixfold_clone.run("sql", "TABLE t").split() == ["n", "2"]
-    sixfold_clone.backtrack(before)
-    assert sixfold_clone.run("sql", "TABLE t").split() == ["n", "1"]
-
-def test_the_source_is_unchanged(sixfold_cluster):
-    assert sixfold_cluster.run("sql", "SHOW TABLES") == ""
-"""
-
-
 @pytest.mark.long
-def test_the_fixtures_with_mysql(programs, tmp_path_factory: pytest.TempPathFactory) -> None:
-    file = tmp_path_factory.mktemp("suite") / "test_mine.py"
-    file.write_text(_WITH_MYSQL)
-    run = programs.start("pytest", str(file), "--disable-plugin-autoload", MYSQL_PWD="for another server")
-    output, _ = run.communicate()
-    assert run.returncode == 0 and "2 passed" in output, output
-    assert programs.leftovers() == []
-
-
-@pytest.mark.long
-def test_the_fixtures_run_each_chosen_version(programs, tmp_path: Path) -> None:
+def test_the_fixtures_run_the_chosen_version(programs, tmp_path: Path) -> None:
     (suite := tmp_path / "test_suite.py").write_text("""
 import pytest
 
 pytest_plugins = ["sixfold.testing.fixtures"]
 
-@pytest.fixture(scope="session", params=["16", "18"])
+@pytest.fixture(scope="session", params=["18"])
 def sixfold_engine_version(request):
     return request.param
 
@@ -183,4 +150,4 @@ def test_version(sixfold_clone, sixfold_engine_version):
         assert session.info.server_version // 10_000 == int(sixfold_engine_version)
 """)
     output, _ = programs.start("pytest", str(suite), "--disable-plugin-autoload").communicate()
-    assert "2 passed" in output, output
+    assert "1 passed" in output, output

@@ -262,6 +262,7 @@ def test_a_failed_run_is_kept(programs) -> None:
 
 _WITHIN_THE_RUN = """
 refused() { sixfold "$@" 2>&1 | grep -E 'could affect other users|not a clone of this run'; }
+sixfold sql "SELECT 'n=' || n FROM t" | grep n=2
 refused down
 refused faults kill db1
 refused faults freeze az1
@@ -295,14 +296,11 @@ def test_a_run_reaches_only_its_own_clones_and_deletes_them_even_after_a_kill(pr
         listed = json.loads(source.run("clusters", "--json"))
         return [entry["name"] for entry in listed if entry["kind"] == "cluster"]
 
-    prepare = "sixfold sql 'UPDATE t SET n = 2'"
-    assert "n=2" in finish(start("--prepare", prepare, "--", "sixfold", "sql", "SELECT 'n=' || n FROM t"))
     assert "cannot run" in finish(start("--", "no-such-program"), 127)
-    assert clusters() == ["main"] and "n=1" in source.run("sql", "SELECT 'n=' || n FROM t")
-
     writer = source.writer()["pid"]
     source.run("clone", "theirs")
-    finish(start("--", "sh", "-ec", _WITHIN_THE_RUN))
+    finish(start("--prepare", "sixfold sql 'UPDATE t SET n = 2'", "--", "sh", "-ec", _WITHIN_THE_RUN))
+    assert "n=1" in source.run("sql", "SELECT 'n=' || n FROM t")
     assert sorted(clusters()) == ["main", "theirs"] and source.writer()["pid"] == writer
 
     script = "sixfold clone mine; sixfold clone reused; sixfold clusters delete reused --yes"

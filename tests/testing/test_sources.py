@@ -56,9 +56,9 @@ def test_drills_reach_only_the_clone(sixfold_clone, request):
 """
 
 
-@pytest.fixture(params=["postgres", "mysql"])
+@pytest.fixture
 def source(request: pytest.FixtureRequest, running) -> Cluster:
-    return running(request.param)
+    return running(getattr(request, "param", "postgres"))
 
 
 def _clones(source: Cluster) -> list[dict]:
@@ -78,6 +78,7 @@ def _check_that_only_the_failed_clone_is_left(source: Cluster, output: str) -> N
         assert rows(db, "TABLE t") == [(1,)]
 
 
+@pytest.mark.parametrize("source", ["mysql"], indirect=True)
 def test_a_cluster_of_a_local_deployment(source: Cluster, suite) -> None:
     suite.write(PLUGIN + _PREPARE, _TESTS + _DRILLS)
     options, writer = ("--sixfold-source=main", "--sixfold-keep-failed"), source.writer()["pid"]
@@ -98,6 +99,7 @@ def test_a_snapshot_with_a_clone_token(source: Cluster, suite) -> None:
     _check_that_only_the_failed_clone_is_left(source, output)
 
 
+@pytest.mark.parametrize("source", ["postgres", "mysql"], indirect=True)
 def test_run_finds_the_clients_with_a_clone_token(source: Cluster, programs) -> None:
     created = source.run("tokens", "create", "run", "--clones-of", "monday")
     (control,) = (each["address"] for each in source.status()["processes"] if each["role"] == "control")
@@ -119,7 +121,7 @@ def test_a_host_name_wins_over_the_environment(source: Cluster, monkeypatch) -> 
 
 def test_the_clones_of_a_killed_run_expire(source: Cluster, suite) -> None:
     suite.write(PLUGIN, "def test_dies(sixfold_clone):\n    os.kill(os.getpid(), 9)\n")
-    run = suite.start("--sixfold-source=main", "--sixfold-ttl=30 s", SIXFOLD_DIR=str(source.folder))
+    run = suite.start("--sixfold-source=main", "--sixfold-ttl=15 s", SIXFOLD_DIR=str(source.folder))
     output, _ = run.communicate()
     assert run.returncode == -9, output
     wait_until(lambda: not _clones(source), timeout_s=120)

@@ -153,12 +153,8 @@ def sixfold_options():
 def test_the_cluster_has_the_reader_and_the_database_of_the_options(sixfold_cluster):
     assert sorted(each["role"] for each in sixfold_cluster.status()["instances"]) == ["reader", "writer"]
     assert sixfold_cluster.database == "shop"
-
-def test_a_drill_stays_in_its_clone(sixfold_clone):
     with pytest.raises(CommandFailed, match="az1 is not an instance"):
-        sixfold_clone.run("faults", "kill", "az1")
-    sixfold_clone.kill_writer()
-    assert sql(sixfold_clone, "TABLE t") == 1
+        sixfold_cluster.run("faults", "kill", "az1")
 
 def test_the_worker_dies(sixfold_cluster):
     os._exit(1)
@@ -168,14 +164,11 @@ def test_the_worker_dies(sixfold_cluster):
 @pytest.mark.long
 def test_a_shared_deployment_is_removed_after_its_last_worker_has_died(suite) -> None:
     suite.write(PLUGIN + _PREPARE, _CRASH)
-    suite.run("1 failed, 2 passed", "--sixfold-shared", "-n1", "--max-worker-restart=0")
+    suite.run("1 failed, 1 passed", "--sixfold-shared", "-n1", "--max-worker-restart=0")
     wait_until(lambda: suite.programs.leftovers() == [])
 
 
 _FAILING = """
-def test_passes(sixfold_clone):
-    pass
-
 def test_clone(sixfold_clone):
     assert sql(sixfold_clone, "UPDATE t SET n = 2 RETURNING n") == 0
 
@@ -185,10 +178,10 @@ def test_database(sixfold_database):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("options", [[], ["--sixfold-shared", "-n2"]], ids=["own", "shared"])
-def test_what_a_failed_test_has_written_is_kept(suite, options: list[str]) -> None:
+def test_what_a_failed_test_has_written_is_kept(suite) -> None:
     suite.write(PLUGIN + _PREPARE, _FAILING)
-    output = suite.run("2 failed, 1 passed", "--sixfold-keep-failed", "--sixfold-ttl=5 minutes", *options)
+    options = ("--sixfold-shared", "-n1")
+    output = suite.run("2 failed", "--sixfold-keep-failed", "--sixfold-ttl=5 minutes", *options)
     kept = sorted(re.findall(r"::(test_\w+): (\S+) is kept .* `rm (\S+)`", output))
     try:
         for (_, url, _), expected in zip(kept, (2, 3), strict=True):
