@@ -70,7 +70,8 @@ def _engine_variables(cluster: RunningCluster) -> dict[str, str]:
         "PGUSER": cluster.user,
         "PGPASSWORD": password,
         "PGDATABASE": cluster.database,
-        "PGSSLMODE": "disable",  # loopback has no TLS, which Go's lib/pq requires by default
+        # Loopback has no TLS, which Go's lib/pq requires by default.
+        "POSTGRES_DSN": parts._replace(query=parts.query or "sslmode=disable").geturl(),
         **{f"PG{name.upper()}": value for name, value in parse_qsl(parts.query)},
     }
 

@@ -15,7 +15,7 @@ from tests.harness.command_lines import all_commands
 _EXPECTED = {
     "postgresql://sixfold@127.0.1.1:5440/main": {
         "JDBC_DATABASE_URL": "jdbc:postgresql://127.0.1.1:5440/my%20shop%3F?user=sixfold",
-        "PGSSLMODE": "disable",
+        "POSTGRES_DSN": "postgresql://sixfold@127.0.1.1:5440/my%20shop%3F?sslmode=disable",
     },
     "postgresql://app:a%20%26b@[fd00::1]:5440/main?sslmode=require": {
         "JDBC_DATABASE_URL": "jdbc:postgresql://[fd00::1]:5440/my%20shop%3F?user=app&password=a%20%26b&sslmode=require",
