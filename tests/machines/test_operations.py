@@ -8,8 +8,7 @@ from contextlib import ExitStack
 import pytest
 
 from cluster.engine import EngineName
-from tests.harness.hosts import needs_root
-from tests.harness.waiting import wait_until
+from tests.harness.hosts import needs_root, poll_until
 from tests.machines.three_machines import ThreeMachines
 
 pytestmark = [needs_root, pytest.mark.long]
@@ -43,7 +42,7 @@ def _elect_another(three, leader) -> None:
             os.kill(pid, signal.SIGTERM)
         return False
 
-    wait_until(has_changed, "another leader", 90, 1.0)
+    poll_until(has_changed, "another leader", 90)
 
 
 def test_a_worker_reports_to_the_next_leader(three) -> None:
@@ -51,8 +50,8 @@ def test_a_worker_reports_to_the_next_leader(three) -> None:
     host = next(each for each in three.hosts if each is not leader)
     (script := host.home / "waits.sql").write_text(_WAITS)
     host.must("clone", "masked", "--prepare", str(script), "--no-wait")
-    wait_until(
-        lambda: _listed(host)["clone"]["step"] == "preparing", lambda: f"the script: {_listed(host)}", 90, 1.0
+    poll_until(
+        lambda: _listed(host)["clone"]["step"] == "preparing", lambda: f"the script: {_listed(host)}", 90
     )
     staging = _listed(host)["temporary-clone"]["cluster"]
     _elect_another(three, leader)
