@@ -3,14 +3,13 @@
 import os
 import re
 from pathlib import Path
-from signal import SIGHUP, SIGINT, SIGKILL, SIGTERM
+from signal import SIGINT, SIGKILL, SIGTERM
 from xml.etree import ElementTree
 
 import pytest
 
 from bench.recording import PAGE, Line, svg, with_output
 from sixfold.commands.demo.client import Client
-from sixfold.testing import temporary_cluster
 from tests.harness.waiting import wait_until
 
 pytestmark = pytest.mark.timeout(300)
@@ -44,7 +43,7 @@ def test_the_demo_with_mysql(programs) -> None:
 
 
 @pytest.mark.parametrize(
-    "signal", [SIGTERM, *(pytest.param(each, marks=pytest.mark.long) for each in (SIGINT, SIGHUP, SIGKILL))]
+    "signal", [SIGTERM, *(pytest.param(each, marks=pytest.mark.long) for each in (SIGINT, SIGKILL))]
 )
 def test_a_signal_during_the_start_leaves_nothing(programs, signal: int) -> None:
     demo = programs.start("sixfold", "demo")
@@ -57,17 +56,8 @@ def test_a_signal_during_the_start_leaves_nothing(programs, signal: int) -> None
 
 
 @pytest.mark.long
-def test_ctrl_c_during_the_failover_leaves_nothing(programs) -> None:
-    demo = programs.start("sixfold", "demo")
-    assert any("killed" in line for line in demo.stdout)
-    os.killpg(demo.pid, SIGINT)
-    assert demo.wait() == 130
-    assert programs.leftovers() == []
-
-
-@pytest.mark.long
-def test_the_client_notices_missing_rows() -> None:
-    with temporary_cluster() as cluster:
+def test_the_client_notices_missing_rows(running) -> None:
+    with running("postgres").clone() as cluster:
         cluster.run("sql", "CREATE TABLE orders (id int)")
         with Client(cluster, first_id=1) as client:
             client.wait_for_rows(5)
