@@ -17,7 +17,7 @@ pytestmark = pytest.mark.long
 
 def _run(script: str, cwd: Path) -> str:
     """Run a script in one shell, up to its first failure, and stop what it has left running. Returns its output."""
-    settings = ("SIXFOLD_", "PG", "GIT_", "MAKE", "ARGS")  # the last two come from `make test-long`
+    settings = ("SIXFOLD_", "PG", "GIT_", "MAKE", "ARGS")  # the last two come from `make test-all`
     environment = {name: value for name, value in os.environ.items() if not name.startswith(settings)}
     environment["PATH"] = f"{Path(sys.executable).parent}:{environment['PATH']}"
     environment["PYTHONPATH"] = str(ROOT)
