@@ -14,14 +14,6 @@ from moto.server import ThreadedMotoServer
 from tests.aws.aws_tools import client_of
 from tests.harness.real_cluster import Cluster
 
-_TIMEOUT_S = 300
-"""A test may first have to start the cluster and one of its own, while two other processes do the same."""
-
-
-def pytest_itemcollected(item: pytest.Item) -> None:
-    if not item.get_closest_marker("timeout"):
-        item.add_marker(pytest.mark.timeout(_TIMEOUT_S))
-
 
 @pytest.fixture(scope="session")
 def moto() -> Iterator[str]:

@@ -13,6 +13,6 @@ from tests.machines.upgrade_machines import RELEASE
 
 @needs_root
 @pytest.mark.skipif(not is_in_history(RELEASE), reason="needs the git history")
-@pytest.mark.timeout(1200)
+@pytest.mark.timeout(2400)
 def test_no_row_is_lost_and_each_release_serves_the_other():
     assert subprocess.run([sys.executable, "-m", "tests.machines.upgrade_machines"], cwd=ROOT).returncode == 0

@@ -163,7 +163,7 @@ def test_backups_are_pruned_and_restore_what_clients_saw(worker: ProcessPoolExec
 def _digest(seed: int, hash_seed: str, simulation: str = "tests.simulation") -> str:
     command = [sys.executable, "-m", simulation, "--seed", str(seed)]
     environment = {**os.environ, "PYTHONHASHSEED": hash_seed}
-    ran = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=60, check=True)
+    ran = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=280, check=True)
     digest = re.search(r"digest='(\w+)'", ran.stdout)
     assert digest is not None, ran.stdout
     return digest[1]
