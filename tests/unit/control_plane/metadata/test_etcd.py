@@ -2,14 +2,15 @@
 
 import asyncio
 import os
+import re
 import ssl
 import time
 from contextlib import suppress
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 
-from bench.harness.processes import memory_bytes
 from control_plane.election.leadership import Leadership
 from control_plane.metadata.etcd_client import EtcdClient
 from control_plane.metadata.etcd_store import EtcdStore
@@ -25,12 +26,13 @@ from runtime.clock import RealClock
 from runtime.network.addresses import host_and_port
 from runtime.objects.access import ObjectStoreAccess
 from runtime.objects.keyring import Keyring
+from runtime.system.processor_time import children_of
 from runtime.tls import certificates
 from tests.harness.etcd import LONG_LEASE_S, certified, connect, one_etcd
 from tests.harness.ports import free_ports
 from tests.harness.waiting import wait_until_async
 from volume.errors import PeerUnavailable, VolumeBusy
-from volume.limits import MIB
+from volume.limits import KIB, MIB
 
 AUTHORITY = certificates.make_ca("etcd", time.time())
 
@@ -169,15 +171,18 @@ async def test_old_values_are_compacted(etcd_member):
 
 
 @pytest.mark.long
-async def test_etcds_memory_levels_off(etcd_member):
+async def test_etcds_memory_levels_off(etcd_member, tmp_path):
     """etcd keeps up to 6,000 Raft entries in memory, and maps the file with the old values."""
     store, _ = await leader_on(etcd_member)
-    revision, memory = 0, []
+    children = (Path("/proc", pid, "status") for pid in children_of(str(os.getpid())))
+    (status,) = (each for each in children if each.read_text().startswith("Name:\tetcd"))
+    revision, heap_bytes = 0, []
     for _ in range(2):
         for _ in range(8_000):
             revision = await store.write({"a": bytes(4096)}, revision)
-        memory.append(memory_bytes([os.getpid()]))  # etcd is a child
-    assert memory[1] - memory[0] < 15 * MIB
+        heap_bytes.append(KIB * int(re.search(r"RssAnon:\s+(\d+)", status.read_text())[1]))
+    assert heap_bytes[1] - heap_bytes[0] < 20 * MIB
+    assert (EtcdFiles(tmp_path).data / "member/snap/db").stat().st_size < 100 * MIB
 
 
 async def test_both_ports_demand_a_certificate_of_etcds_ca(etcd_member, tmp_path):
