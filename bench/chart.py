@@ -5,7 +5,7 @@ from html import escape
 from typing import Final, NamedTuple
 
 _WIDTH, _MARGIN, _ROW = 800, 20, 26
-_BARS_LEFT, _BARS_WIDTH = 340, 250
+_BARS_LEFT, _BARS_WIDTH = 340, 220
 
 # The chart has its own background, because a page's theme may differ from the browser's.
 _STYLE: Final = """\

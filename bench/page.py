@@ -83,22 +83,22 @@ def _sides(result: str) -> list[dict[str, str]]:
 
 
 def three_machines(results: Results) -> tuple[str, list[Bar]]:
-    """Return the table and the bars of the runs of bench/cloud/. PostgreSQL with its default readers comes first."""
+    """Return the table and the bars of the runs of bench/cloud/. PostgreSQL with equal memory comes first."""
     table, notes, bars = TextTable(("Run", *_CLOUD_COLUMNS)), "", []
-    for name in sorted(results, key=lambda each: ("mysql" in each, "readers" not in each, each)):
+    for name in sorted(results, key=lambda each: ("mysql" in each, "equal-memory" not in each, each)):
         for run in rows_of(results[name], "Conditions"):
             load = run["Conditions"].replace("oltp_read_write", "MySQL read-write")
             load = load[0].upper() + load[1:]
             sides = _sides(results[name])
-            title = f"{load}; {run['Minutes']} min, {run['Requests per second of a disk']} requests/s"
+            rate = f"{run['Requests per second of a disk']} requests/s"
+            title = f"{load}; {run['Minutes']} min, {rate}"
             title += f", {delay_ms} ms" if float(delay_ms := run.get("Round trip, ms", 0)) else ""
             for side in sides:
                 cells = (side.get(column, "") for column in _CLOUD_COLUMNS)
                 table.add(title if side is sides[0] else "", *cells)
             label = sides[-1]["Database"].replace("Sixfold", load.replace(" read-write", ""))
-            bars.append(
-                Bar(label, _number(sides[-1]["Ratio"]), f"against {sides[0]['Database'].partition(', ')[2]}")
-            )
+            memory = "equal" if sides[0]["Memory, MiB"] == sides[-1]["Memory, MiB"] else "more"
+            bars.append(Bar(label, _number(sides[-1]["Ratio"]), f"{rate}, {memory} memory"))
             if "slow disk" in load:
                 notes += _slow_disk_note(sides)
     return table.compact() + notes if bars else "", bars
@@ -136,7 +136,7 @@ def generated(results: Results) -> dict[Path, str]:
     (cloud, cloud_bars), (local, bars) = three_machines(results), one_machine(results)
     panels = (
         Panel(
-            "Three machines, limited by their disks",
+            "Three machines, against two standbys or replicas",
             "The machines and disks are simulated. The tables exceed the memory. One run each.",
             cloud_bars,
         ),
