@@ -12,8 +12,8 @@ from selenium.webdriver.common.by import By
 from selenium.webdriver.support.wait import WebDriverWait
 
 from tests.harness.tools import lacks
+from tests.harness.waiting import TIMEOUT_S
 
-WAIT_S = 60
 FLAGS = (
     "--headless",
     "--disable-gpu",
@@ -53,7 +53,7 @@ class Browser:
         self.driver.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", metrics)
 
     def until(self, condition, what=""):
-        wait = WebDriverWait(self.driver, WAIT_S, 0.1, _REDRAWN)
+        wait = WebDriverWait(self.driver, TIMEOUT_S, 0.1, _REDRAWN)
         return wait.until(lambda _: condition(), what)
 
     def all(self, css):

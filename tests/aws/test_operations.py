@@ -359,7 +359,7 @@ def test_a_proxy_keeps_a_session_through_a_failover(rds, shop):
     own, read_only = (it | {"Port": port} for it in (proxy["DBProxy"], readers["DBProxyEndpoint"]))
     writer, reader = roles(rds)
     wait(rds, "db_instance_available", DBInstanceIdentifier=reader)
-    wait_until(lambda: who_answers(read_only) == [reader] and who_answers(own) == [writer], timeout_s=60)
+    wait_until(lambda: who_answers(read_only) == [reader] and who_answers(own) == [writer])
 
     with connect(own) as session:
         session.execute("SET application_name = 'kept'")
@@ -375,7 +375,7 @@ def test_a_proxy_keeps_a_session_through_a_failover(rds, shop):
     }
 
     rds.deregister_db_proxy_targets(**named, **target)
-    wait_until(lambda: who_answers(own) is None, timeout_s=60)
+    wait_until(lambda: who_answers(own) is None)
     rds.delete_db_proxy(**named)
     with refused("DBProxyEndpointNotFoundFault"):
         rds.describe_db_proxy_endpoints(DBProxyEndpointName="ops-readers")
