@@ -22,11 +22,16 @@ from tests.simulation.command_line import fault_options
 from tests.simulation.faults import Fault, FaultInjector
 from tests.simulation.final_checks import check_corrupt_layers, check_final_state
 from tests.simulation.high_pages import has_high_pages
-from tests.simulation.nodes import small_limits
+from tests.simulation.nodes import replaced, small_limits
 from tests.simulation.sqlite_files import seed_sqlite
 from tests.simulation.trace import Trace, stop_capturing
 from tests.simulation.virtual_loop import run
 from tests.simulation.world import World, changes_copies, has_many_groups, has_one_copy
+from volume_client.writing import send_queue
+
+_REAL_QUEUE: Final = {send_queue: {"_QUEUE_BYTES_MAX": send_queue._QUEUE_BYTES_MAX}}
+"""The small send queue ends with the faults. It can hold less log than arrives in one round of gossip, and a node that
+has fallen behind would then never catch up."""
 
 SECONDS: Final = 8.0
 """The default duration of the faults, in virtual time.
@@ -160,7 +165,8 @@ async def _run_seed(seed: int, trace: Trace, seconds: float, faults: Sequence[Fa
     await injector.repair_all()
     try:
         async with asyncio.timeout(QUIET_S):
-            volume = await world.until_failure(check_final_state(world))
+            with replaced(_REAL_QUEUE):
+                volume = await world.until_failure(check_final_state(world))
     except TimeoutError:
         raise AssertionError(
             f"not quiescent {QUIET_S:.0f} s after the last fault\n  {world.describe()}"
